@@ -4,6 +4,4 @@
 //! `ARCHITECTURE.md` describes the crates and follows a query through them. Programs that only send queries should
 //! depend on `overlay-client` instead, which does not compile DataFusion.
 
-// Like the node, the command line owns clocks, tasks and threads.
-#[allow(clippy::disallowed_methods)]
 pub mod cli;

@@ -10,8 +10,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
+use overlay_host::os::interrupt_signal;
 use parking_lot::Mutex;
-use tokio::signal::ctrl_c;
 use tokio::sync::{oneshot, watch};
 use tokio::time::sleep;
 
@@ -48,7 +48,7 @@ impl Interrupt {
         let listen = move || {
             let exit_due = async {
                 // Without a handler, the default signal action terminates the process.
-                if ctrl_c().await.is_err() {
+                if interrupt_signal().await.is_err() {
                     return std::future::pending().await;
                 }
                 sender.send_replace(true);
@@ -59,7 +59,7 @@ impl Interrupt {
                     }
                 };
                 tokio::select! {
-                    _ = ctrl_c() => {}
+                    _ = interrupt_signal() => {}
                     () = grace_period => {}
                 }
             };

@@ -46,7 +46,14 @@ use overlay_host::os;
 
 /// Parses the command line, runs the command and returns its exit code.
 pub fn run() -> ExitCode {
-    os::disable_huge_pages();
+    os::configure_process();
+    os::run_with_large_stack(run_command_line).unwrap_or_else(|error| {
+        CliError::with_cause(Exit::FAILED, "cannot start the main thread", &error).print();
+        Exit::FAILED.into()
+    })
+}
+
+fn run_command_line() -> ExitCode {
     let parsed = help::command().try_get_matches().and_then(|matches| {
         let is_config_default = matches.value_source("config") == Some(ValueSource::DefaultValue);
         Ok((Arguments::from_arg_matches(&matches)?, is_config_default))

@@ -2,7 +2,7 @@
 //!
 //! Dropping a [`Sandbox`] kills the processes and removes the directory, unless [`Sandbox::keep`] was called.
 
-use std::io::{self, ErrorKind};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use std::{env, fs};
@@ -10,7 +10,7 @@ use std::{env, fs};
 use overlay_client::Client;
 use overlay_core::api::status::{MemberStatus, NodeStatus, PartitionStatus};
 use overlay_core::{Date, DateRange, NodeId};
-use overlay_host::os;
+use overlay_host::{files, os};
 use overlay_ingest::Dataset;
 use overlay_ingest::airnow::generate::{GenerateOptions, GeneratedSize, generate};
 use overlay_ingest::progress::NoProgress;
@@ -78,10 +78,14 @@ impl Sandbox {
     /// Creates the directory and makes it the working directory, in which the nodes write their logs.
     pub fn new(lifetime: Lifetime) -> Result<Sandbox, CliError> {
         let io_error = |error: io::Error| {
-            CliError::with_cause(Exit::FAILED, "cannot create a temporary directory; check TMPDIR", &error)
+            CliError::with_cause(
+                Exit::FAILED,
+                "cannot create a temporary directory; check TMPDIR (TMP on Windows)",
+                &error,
+            )
         };
         let directory = tempfile::Builder::new().prefix("overlay-demo-").tempdir().map_err(io_error)?;
-        let path = fs::canonicalize(directory.path()).map_err(io_error)?;
+        let path = files::canonicalize(directory.path()).map_err(io_error)?;
         let original_directory = env::current_dir().ok();
         env::set_current_dir(&path).map_err(io_error)?;
         Ok(Sandbox {
@@ -275,17 +279,13 @@ impl Sandbox {
         Ok(process.child.id())
     }
 
-    /// Pauses or resumes a node. Does nothing on platforms that cannot pause a process.
+    /// Pauses or resumes a node.
     pub fn set_paused(&self, id: &NodeId, is_paused: bool) -> Result<(), CliError> {
         let Some(pid) = self.pid(id) else {
             return Err(CliError::new(Exit::FAILED, format!("node {id} is not running")));
         };
-        match os::Process::open(pid).pause(is_paused) {
-            Err(error) if error.kind() != ErrorKind::Unsupported => {
-                Err(CliError::with_cause(Exit::FAILED, format!("cannot pause node {id}"), &error))
-            }
-            _ => Ok(()),
-        }
+        let sent = os::Process::open(pid).pause(is_paused);
+        sent.map_err(|error| CliError::with_cause(Exit::FAILED, format!("cannot pause node {id}"), &error))
     }
 
     /// Fails with the last log lines of the first node that exited unexpectedly.

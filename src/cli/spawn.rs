@@ -111,7 +111,6 @@ pub fn start(
     for (flag, value) in override_flags(&overrides) {
         command.arg(flag).arg(value);
     }
-    os::use_own_process_group(&mut command);
     // The advertised address applies to a single node, and several may be started.
     command.env_remove(ADVERTISE_VARIABLE);
     match lifetime {
@@ -119,7 +118,7 @@ pub fn start(
         Lifetime::TiedToParent => command.arg("--while-stdin-open").stdin(Stdio::piped()),
     };
     command.stdout(Stdio::null()).stderr(stderr);
-    let child = command.spawn().map_err(|error| to_cli_error("cannot start the node", &error))?;
+    let child = os::spawn_in_background(&mut command).map_err(|error| to_cli_error("cannot start the node", &error))?;
     Ok(NodeProcess { id: id.clone(), child })
 }
 

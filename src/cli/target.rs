@@ -9,6 +9,7 @@ use overlay_config::TLS_DIR;
 use overlay_config::{Config, Overrides, join_host_port};
 use overlay_config_file::BUNDLED_CONFIG_PATH;
 use overlay_core::NodeId;
+use overlay_host::shell::Shell;
 use overlay_node::{NodeError, fingerprint};
 use overlay_runtime::state_dir;
 use overlay_runtime::state_dir::dial_address;
@@ -294,12 +295,12 @@ pub fn config_flag(global_args: &GlobalArgs) -> String {
 
 fn config_flag_for(config: &Path) -> String {
     let is_default = config == local_state::project().path().as_deref().unwrap_or(Path::new(BUNDLED_CONFIG_PATH));
-    if is_default { String::new() } else { format!(" --config {}", config.display()) }
+    if is_default { String::new() } else { format!(" --config {}", Shell::current().path(config)) }
 }
 
 /// Returns the command that builds the Parquet cache for the dataset in `root`.
 pub fn ingest_command(root: &Path, flag: &str) -> String {
-    format!("overlay-ingest {}{flag}", root.display())
+    format!("overlay-ingest {}{flag}", Shell::current().path(root))
 }
 
 /// Returns the variant of the `ingest` command that fixes `error`, if there is one.

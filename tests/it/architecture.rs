@@ -63,6 +63,8 @@ fn dependencies(package: &str) -> BTreeSet<String> {
         let names = dependency_lines.filter_map(|line| line.split([' ', '"']).next()).map(str::to_owned);
         // No code can use a package through this crate.
         let names = names.filter(|name| name != "overlay-features");
+        // The platform layer needs Tokio for signals and sockets, and does not re-export it to the users of its files.
+        let names = names.filter(|dependency| name != "overlay-host" || dependency != "tokio");
         pending.extend(names.filter(|name| visited.insert(name.clone())));
     }
     visited
@@ -249,12 +251,15 @@ fn generic_tree_walks_stay_in_two_files() {
 
 #[test]
 fn platform_specific_code_stays_in_few_files() {
-    let allowed = ["crates/host/", "crates/config-file/src/lib.rs"];
+    let allowed = ["crates/host/"];
     let patterns = [
         "rustix",
         "libc::",
         "std::os::",
         "signal::unix",
+        "signal::windows",
+        "windows_sys",
+        "sysinfo",
         "cfg(unix)",
         "cfg(not(unix))",
         "cfg(windows)",
@@ -263,6 +268,26 @@ fn platform_specific_code_stays_in_few_files() {
         "/dev/",
     ];
     assert_confined(&patterns, &allowed);
+}
+
+#[test]
+fn clippy_forbids_raw_file_operations_outside_the_platform_layer() {
+    let root = fs::read_to_string(project_dir().join("clippy.toml")).unwrap();
+    for path in sources().keys().filter(|path| path.ends_with("src/lib.rs") && !path.starts_with("crates/host/")) {
+        let path = project_dir().join(path);
+        let nearest = path.ancestors().find_map(|dir| fs::read_to_string(dir.join("clippy.toml")).ok()).unwrap();
+        for rule in root.lines().filter(|line| !line.starts_with('#')) {
+            assert!(nearest.contains(rule), "the clippy.toml of {} lacks {rule}", path.display());
+        }
+    }
+    assert_confined(&["[allow(clippy::disallowed_methods"], &["crates/host/"]);
+}
+
+/// The rest of the node may use these, so Clippy does not check it.
+#[test]
+fn the_coverage_check_is_deterministic() {
+    let code = &sources()["crates/node/src/query/coverage_check.rs"];
+    assert!(!["::now", "::spawn", "getrandom"].iter().any(|call| code.contains(call)));
 }
 
 /// The engine addresses columns by index and type, so that other schemas can be added.

@@ -27,9 +27,6 @@
 //! # }
 //! ```
 
-// The client owns its timers and tasks.
-#![allow(clippy::disallowed_methods)]
-
 mod activity_monitor;
 pub mod cached_result;
 mod delivered_rows;

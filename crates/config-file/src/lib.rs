@@ -20,6 +20,7 @@ mod commented_json;
 
 use std::path::{Component, Path, PathBuf};
 
+use overlay_host::files;
 use serde_json::Value;
 
 pub use crate::commented_json::to_plain_json;
@@ -62,11 +63,7 @@ impl Project {
 /// Returns whether a file belongs to the owner of the working directory. Another user's file in a shared parent such
 /// as `/tmp` must not redirect commands.
 fn is_trusted(path: &Path) -> bool {
-    #[cfg(unix)]
-    let owner = |path: &Path| path.metadata().ok().map(|metadata| std::os::unix::fs::MetadataExt::uid(&metadata));
-    #[cfg(not(unix))]
-    let owner = |_: &Path| ();
-    owner(path) == owner(Path::new("."))
+    files::owner(path).ok() == files::owner(Path::new(".")).ok()
 }
 
 /// The base directory of the relative paths in a configuration file.

@@ -1,4 +1,4 @@
-//! "Did you mean" suggestions for misspelled names, and the quoting of suggested arguments.
+//! "Did you mean" suggestions for misspelled names.
 
 use crate::plural::agree;
 
@@ -14,12 +14,6 @@ pub fn column_suggestion(input: &str, valid_names: &[&str]) -> String {
         let is_plain = is_word && !name.starts_with(char::is_numeric);
         if is_plain { name.to_owned() } else { format!("\"{}\"", name.replace('"', "\"\"")) }
     })
-}
-
-/// Quotes an argument for a POSIX shell, if it needs that.
-pub fn shell_quote(argument: &str) -> String {
-    let is_plain = argument.chars().all(|c| c.is_ascii_alphanumeric() || "_-+.,:/=%".contains(c));
-    if is_plain { argument.to_owned() } else { format!("'{}'", argument.replace('\'', r"'\''")) }
 }
 
 fn spelled_suggestion(input: &str, valid_names: &[&str], spell: fn(&str) -> String) -> String {

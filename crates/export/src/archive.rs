@@ -11,7 +11,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Display};
-use std::fs::File;
 use std::num::NonZeroUsize;
 use std::path::Path;
 
@@ -23,7 +22,8 @@ use overlay_cluster::tables::{Retention, Stamp, TableEntry, TablePartition};
 use overlay_cluster::tokens::AccessToken;
 use overlay_core::network::Network;
 use overlay_core::{PartitionId, TableSchema, Team, supporting};
-use overlay_storage::{Disk, Error, PartitionReplica, ReplicaManifest};
+use overlay_host::files::{WritableFile, sync_dir};
+use overlay_storage::{Error, PartitionReplica, ReplicaManifest};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use xxhash_rust::xxh3::xxh3_128;
@@ -276,7 +276,7 @@ impl Archive {
         }
         if !is_s3(&self.location) {
             let path = self.path("snapshots");
-            Disk::default().sync_dir(Path::new(&path)).map_err(|error| access_error("sync", &path, &error))?;
+            sync_dir(Path::new(&path)).map_err(|error| access_error("sync", &path, &error))?;
         }
         let mut pruned = Pruned { snapshots: numbers.len(), bytes: 0 };
         for file in self.list("partitions").await? {
@@ -383,8 +383,8 @@ impl Archive {
         }
         // The local store syncs neither the file nor the two directories above it.
         let sync = |path: &Path| {
-            File::options().write(true).open(path)?.sync_all()?;
-            path.ancestors().skip(1).take(2).try_for_each(|dir| Disk::default().sync_dir(dir))
+            WritableFile::open(path)?.sync()?;
+            path.ancestors().skip(1).take(2).try_for_each(sync_dir)
         };
         sync(Path::new(&path)).map_err(|error| access_error("sync", &path, &error))
     }

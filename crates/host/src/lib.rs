@@ -4,11 +4,13 @@
 //!
 //! - [`HostDirectory`]: the directory in which processes find each other's sockets and the cache.
 //! - [`cache`]: a cache that stores each entry once for all processes.
-//! - [`os`]: signals, processes, memory, disks and thread priorities.
-//! - `memory`, `slots` (private): sealed shared memory, and the lock-free index that locates entries.
+//! - [`shell`]: the syntax of the commands that are suggested to the user.
+//! - [`files`]: durable writes, locks, private files and disks.
+//! - [`os`]: processes and signals, meters of memory and CPU time, threads and socket options.
+//! - `memory`, `slots` (private): shared memory, and the lock-free index that locates entries.
 //! - `system` (private): the system calls of the sockets and the cache.
 //!
-//! The sockets and the cache support only Linux. They require a [`HostDirectory`], which other systems cannot open.
+//! The sockets and the cache support Linux and macOS. They require a [`HostDirectory`], which Windows cannot open.
 //!
 //! Invariant: a process may be killed or suspended between any two instructions without causing another process to
 //! block, to read unwritten data, or to lose memory that it is reading.
@@ -16,7 +18,7 @@
 //! # Example
 //!
 //! ```
-//! # #[cfg(target_os = "linux")]
+//! # #[cfg(unix)]
 //! # {
 //! use std::time::Duration;
 //!
@@ -35,12 +37,12 @@
 //! ```
 
 pub mod cache;
+pub mod files;
 mod host_directory;
 mod memory;
 pub mod os;
+pub mod shell;
 mod slots;
-#[cfg_attr(target_os = "linux", path = "system/linux.rs")]
-#[cfg_attr(not(target_os = "linux"), path = "system/elsewhere.rs")]
 mod system;
 
 pub use cache::{CacheKey, CacheLimits, CacheReader, CacheReport, CacheWriter, EntryKind};

@@ -54,7 +54,7 @@ impl Error {
 
     pub(crate) fn storage(cause: impl Display) -> Error {
         Error::new(ErrorKind::Storage, format!("cannot use the temporary files of the import: {cause}"))
-            .with_hint("check the free space in the temporary directory, or set TMPDIR")
+            .with_hint("check the free space in the temporary directory, or set TMPDIR (TMP on Windows)")
     }
 
     pub(crate) fn with_hint(self, hint: impl Into<String>) -> Error {

@@ -4,6 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use overlay_core::NodeId;
+use overlay_host::os;
 use overlay_rpc::server;
 use overlay_runtime::key_file;
 use overlay_runtime::state_dir;
@@ -80,6 +81,9 @@ impl NodeError {
                     .to_owned(),
             ),
             NodeError::Key(error) => Some(error.hint()),
+            NodeError::Listen { source, .. } if source.kind() == io::ErrorKind::PermissionDenied => {
+                Some(os::FORBIDDEN_PORT_HINT.to_owned())
+            }
             NodeError::Listen { id, .. } => Some(format!(
                 "{id} or another program is using that port, or used it for a connection within the last minute; \
                      check `overlay status`, or change the port"

@@ -19,9 +19,6 @@
 //! 10. `ports`: the listening sockets.
 //! 11. `start`: assembles these components and spawns their tasks.
 
-// The node owns the clocks, tasks and threads, and passes them to the other crates.
-#![allow(clippy::disallowed_methods)]
-
 pub mod acme;
 mod configured;
 mod error;
@@ -219,7 +216,7 @@ impl Node {
             dir.remove_socket(self.address());
         }
         if let Some(cache) = &self.runner.cache {
-            cache.writer.remove_marker();
+            cache.writer.leave();
         }
         self.close_connections.send_replace(true);
         // The server stops when its last connection closes. The other tasks run until they are aborted.

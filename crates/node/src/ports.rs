@@ -116,6 +116,7 @@ impl Port {
                 let local = unix_sockets::incoming(listener, Arc::clone(&self.limiter));
                 Port { incoming: Box::pin(futures::stream::select(self.incoming, local)), ..self }
             }
+            Err(error) if error.kind() == io::ErrorKind::Unsupported => self,
             Err(error) => {
                 tracing::info!(%error, "cannot create a Unix socket in state_dir; local processes will connect over TCP");
                 self

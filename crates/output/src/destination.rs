@@ -2,7 +2,9 @@
 
 use std::fs::{self, File};
 use std::io::{self, Write};
-use std::path::{Path, PathBuf};
+use std::path::Path;
+
+use overlay_host::files::{Access, Replacement};
 
 /// Rejects an unusable output path before the query is sent.
 pub fn check(output: &Path) -> Result<(), String> {
@@ -20,53 +22,30 @@ pub fn check(output: &Path) -> Result<(), String> {
 /// Opens the destination. A regular file is written under a temporary name until [`PartFile::commit`].
 pub fn open(output: Option<&Path>) -> io::Result<(Box<dyn Write + Send>, Option<PartFile>)> {
     let Some(path) = output else { return Ok((Box::new(io::stdout()), None)) };
-    match fs::metadata(path) {
+    let suffix = format!(".{}.part", std::process::id());
+    let replacement = match fs::metadata(path) {
         // Write to a device or pipe directly; renaming a file over it would replace it.
-        Ok(metadata) if !metadata.is_file() => Ok((Box::new(File::options().write(true).open(path)?), None)),
-        Ok(metadata) => {
-            // Follow symbolic links, and preserve the permissions of the existing file.
-            let (file, part) = PartFile::create(fs::canonicalize(path)?)?;
-            file.set_permissions(metadata.permissions())?;
-            Ok((Box::new(file), Some(part)))
-        }
-        Err(_) => {
-            let (file, part) = PartFile::create(path.to_owned())?;
-            Ok((Box::new(file), Some(part)))
-        }
-    }
+        Ok(metadata) if !metadata.is_file() => return Ok((Box::new(File::options().write(true).open(path)?), None)),
+        // Follow symbolic links.
+        Ok(_) => Replacement::with_suffix(&fs::canonicalize(path)?, &suffix, Access::Preserved)?,
+        Err(_) => Replacement::with_suffix(path, &suffix, Access::Default)?,
+    };
+    Ok((Box::new(replacement.writer()?), Some(PartFile(replacement))))
 }
 
 /// A temporary file next to its final path. It is deleted on drop unless it was committed.
-pub struct PartFile {
-    temp_path: PathBuf,
-    path: PathBuf,
-}
+pub struct PartFile(Replacement);
 
 impl PartFile {
-    fn create(path: PathBuf) -> io::Result<(File, PartFile)> {
-        let mut temp_path = path.as_os_str().to_owned();
-        temp_path.push(format!(".{}.part", std::process::id()));
-        let temp_path = PathBuf::from(temp_path);
-        let file = File::create(&temp_path)?;
-        Ok((file, PartFile { temp_path, path }))
-    }
-
     /// Returns the temporary path.
     pub fn temporary_path(&self) -> &Path {
-        &self.temp_path
+        self.0.temporary_path()
     }
 
-    /// Syncs the file and renames it to its final path.
+    /// Syncs the file and renames it to its final path. The user may lack the right to sync its directory.
     pub fn commit(self) -> io::Result<()> {
-        File::open(&self.temp_path)?.sync_all()?;
-        fs::rename(&self.temp_path, &self.path)
-    }
-}
-
-impl Drop for PartFile {
-    fn drop(&mut self) {
-        // After `commit`, the temporary file no longer exists and this has no effect.
-        let _ = fs::remove_file(&self.temp_path);
+        self.0.sync()?;
+        self.0.publish()
     }
 }
 
@@ -102,6 +81,7 @@ mod tests {
         assert_eq!(check(Path::new("rows.csv")), Ok(()));
     }
 
+    /// Creating a symbolic link needs a privilege on Windows.
     #[cfg(unix)]
     #[test]
     fn symlinks_and_sockets_are_not_replaced() {

@@ -255,7 +255,7 @@ impl RowOutput {
 /// its temporary file fails.
 fn catch_writer_panic<T>(step: impl FnOnce() -> Result<T, ArrowError>) -> Result<T, WriteError> {
     let Ok(outcome) = catch_unwind(AssertUnwindSafe(step)) else {
-        let message = "the encoder failed; an Excel workbook needs free space in the temporary directory (TMPDIR)";
+        let message = "the encoder failed; an Excel workbook needs free space in the temporary directory (TMPDIR, or TMP on Windows)";
         return Err(WriteError::Failed(message.to_owned()));
     };
     Ok(outcome?)

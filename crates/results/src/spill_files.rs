@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use overlay_core::api::query_id::QueryId;
 use overlay_core::api::reason::Reason;
 use overlay_delivery::spill::{SpillBudget, SpillFile, SpillRows, SpilledBatch};
-use overlay_host::os;
+use overlay_host::files::{self, WritableFile};
 use overlay_runtime::state_dir::StateError;
 use overlay_storage::disk::{Disk, FileChange};
 use tokio::runtime::Handle;
@@ -48,7 +48,7 @@ impl SpillDirectory {
     pub fn open(dir: PathBuf, bytes_max: u64, runtime: Handle, disk: &Disk) -> Result<SpillDirectory, StateError> {
         remove_dir_if_exists(&dir).map_err(|source| StateError::Io { path: dir.clone(), source })?;
         // A node must start on a full disk. Each write tries again, and reports the error.
-        let _ = disk.check_allowed(FileChange::CreateDir, &dir).and_then(|()| os::create_private_dir(&dir));
+        let _ = disk.check_allowed(FileChange::CreateDir, &dir).and_then(|()| files::create_private_dir(&dir));
         let budget = Arc::new(SpillBudget::new(bytes_max));
         Ok(SpillDirectory {
             dir,
@@ -121,8 +121,9 @@ impl DiskSpillFile {
     /// Appends bytes for which space has been reserved. Blocks.
     pub fn append(&self, content: &[u8]) -> io::Result<()> {
         self.disk.check_allowed(FileChange::Write, &self.path)?;
-        self.path.parent().map_or(Ok(()), os::create_private_dir)?;
-        os::append_to_private_file(&self.path)?.write_all(content)
+        self.path.parent().map_or(Ok(()), files::create_private_dir)?;
+        files::create_private_file(&self.path)?;
+        WritableFile::append(&self.path)?.write_all(content)
     }
 }
 

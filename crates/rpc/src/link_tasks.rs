@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::FutureExt;
 use overlay_core::NodeId;
 use overlay_core::api::reason::{FailureKind, Reason};
-use overlay_host::os;
+use overlay_host::files;
 use overlay_membership::Membership;
 use overlay_membership::context::NodeContext;
 use overlay_runtime::injected_faults::ActiveFaults;
@@ -230,7 +230,7 @@ pub async fn run_membership_ticks(membership: Arc<Membership>) {
     let mut ticks = periodic(ANNOUNCE_INTERVAL);
     loop {
         ticks.tick().await;
-        if let Ok(Some(space)) = os::disk_space(membership.state_dir().path()) {
+        if let Ok(space) = files::disk_space(membership.state_dir().path()) {
             membership.set_disk_bytes_free(space.free);
         }
         membership.state_dir().disk().check();

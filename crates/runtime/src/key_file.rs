@@ -9,8 +9,8 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::path::{Path, PathBuf};
 
 use overlay_config::Config;
-use overlay_host::os;
-use overlay_storage::Disk;
+use overlay_host::files::{self, Access, Replacement};
+use overlay_host::shell::{self, Shell};
 use overlay_transport::cluster_key::ClusterKey;
 
 const FILE_NAME: &str = "cluster.key";
@@ -40,18 +40,21 @@ impl KeyError {
 
     /// Returns a suggested remedy.
     pub fn hint(&self) -> String {
+        let shell = Shell::current();
         match self {
             KeyError::Missing { path, leader_host } => {
                 let source_path = std::path::absolute(path).unwrap_or_else(|_| path.clone());
-                let from = source_path.display();
-                let dir = path.parent().unwrap_or(path).display();
-                format!(
-                    "run `overlay up` on {leader_host} to create the key, then copy it here: mkdir -p {dir} && \
-                         scp -p {leader_host}:{from} {dir}/"
-                )
+                let source = shell.quote(&format!("{leader_host}:{}", source_path.display()));
+                let dir = path.parent().unwrap_or(path);
+                let copy = format!("scp -p {source} {}", shell.quote(&format!("{}/", dir.display())));
+                let command = shell.and(&shell.create_directory(dir), &copy);
+                format!("run `overlay up` on {leader_host} to create the key, then copy it here: {command}")
             }
-            KeyError::NotReceived { .. } => "start the first node before this one, or start every member once with the same OVERLAY_KEY (openssl rand -hex 32)".to_owned(),
-            KeyError::ReadableByOthers { path } => format!("chmod 600 {}", path.display()),
+            KeyError::NotReceived { .. } => format!(
+                "start the first node before this one, or start every member once with the same OVERLAY_KEY ({})",
+                shell.random_key()
+            ),
+            KeyError::ReadableByOthers { path } => shell::make_private(path),
             KeyError::Malformed { path } => {
                 format!("copy the file again from another host, preserving its permissions: {}", path.display())
             }
@@ -88,7 +91,7 @@ fn read_hex_in(state_dir: &Path) -> Result<Option<String>, KeyError> {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(io_error(error)),
     };
-    if !os::is_private(&file).map_err(io_error)? {
+    if !files::is_private(&file).map_err(io_error)? {
         return Err(KeyError::ReadableByOthers { path });
     }
     let mut contents = String::new();
@@ -138,6 +141,7 @@ pub fn read_or_create(config: &Config, is_leader_host: bool) -> Result<ClusterKe
 }
 
 /// Generates a random key as a hexadecimal string.
+#[expect(clippy::disallowed_methods, reason = "a key must be unpredictable")]
 pub fn generate() -> io::Result<String> {
     let mut bytes = [0; 32];
     getrandom::fill(&mut bytes).map_err(io::Error::other)?;
@@ -147,20 +151,8 @@ pub fn generate() -> io::Result<String> {
 /// Writes the key atomically. If several processes write concurrently, the first key wins, or the last if `overwrite`
 /// is set.
 fn write(state_dir: &Path, key_hex: &str, overwrite: bool) -> io::Result<()> {
-    let path = path_in(state_dir);
     fs::create_dir_all(state_dir)?;
-    let temp_path =
-        state_dir.join(format!(".{FILE_NAME}.{}.{}", key_hex.get(..16).unwrap_or_default(), std::process::id()));
-    let result = os::append_to_private_file(&temp_path).and_then(|mut file| {
-        file.write_all(format!("{key_hex}\n").as_bytes())?;
-        file.sync_all()?;
-        let publish_result = if overwrite { fs::rename(&temp_path, &path) } else { fs::hard_link(&temp_path, &path) };
-        match publish_result {
-            Err(error) if error.kind() != ErrorKind::AlreadyExists => Err(error),
-            _ => Disk::default().sync_dir(state_dir),
-        }
-    });
-    // After a rename there is nothing left under this name.
-    let _ = fs::remove_file(&temp_path);
-    result
+    let mut file = Replacement::create(&path_in(state_dir), Access::Private)?;
+    writeln!(file, "{key_hex}")?;
+    if overwrite { file.commit() } else { file.commit_if_absent() }
 }

@@ -25,10 +25,10 @@
 //! assert!(changes.has_changed().unwrap());
 //! ```
 
-// This crate provides the real clocks, randomness and threads.
-#![allow(clippy::disallowed_methods)]
+#![cfg_attr(test, allow(clippy::disallowed_methods))]
 
 pub mod change_signal;
+#[expect(clippy::disallowed_methods, reason = "provides the real clocks and randomness")]
 pub mod environment;
 pub mod injected_faults;
 pub mod journal;

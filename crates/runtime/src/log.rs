@@ -10,7 +10,7 @@ use std::io::{self, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 
 use overlay_core::NodeId;
-use overlay_host::os::file_identity;
+use overlay_host::files::file_identity;
 
 /// The log directory, relative to the working directory.
 pub const LOG_DIR: &str = "logs";
@@ -127,9 +127,6 @@ impl LogReader {
         let current = file_identity(&self.file)?;
         let candidates: Vec<File> =
             (0..=ROTATED_FILES_MAX).map_while(|age| File::open(rotated_path(&self.path, age)).ok()).collect();
-        if current.is_none() {
-            return self.next_by_length(candidates);
-        }
         let mut newer = None;
         for candidate in candidates {
             if file_identity(&candidate)? != current {
@@ -141,14 +138,6 @@ impl LogReader {
         // The current file was deleted, so `newer` is the oldest remaining one. It is `None` while the newest file is
         // being renamed.
         Ok(newer.map(|oldest| (oldest, true)))
-    }
-
-    /// Detects rotation on systems without file identities: the newest file is a new one if it is shorter than the read
-    /// position.
-    fn next_by_length(&mut self, candidates: Vec<File>) -> io::Result<Option<(File, bool)>> {
-        let Some(newest) = candidates.into_iter().next() else { return Ok(None) };
-        let is_rotated = newest.metadata()?.len() < self.file.stream_position()?;
-        Ok(is_rotated.then_some((newest, false)))
     }
 }
 

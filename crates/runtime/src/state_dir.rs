@@ -9,7 +9,7 @@
 //! version. All state that outlives the process is in journals (`super::journal`), which have checksums and a second
 //! copy. A lock on the directory prevents a second process with the same id on this host.
 
-use std::fs::{self, File, TryLockError};
+use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -21,6 +21,7 @@ use overlay_config::fingerprint::Fingerprint;
 use overlay_config::{Config, join_host_port};
 use overlay_core::NodeId;
 use overlay_core::plural::{agree, plural};
+use overlay_host::files::FileLock;
 use overlay_host::os;
 use overlay_storage::disk::{Disk, FileChange};
 use parking_lot::Mutex;
@@ -42,7 +43,8 @@ const POSTGRES_ADDRESS_FILE: &str = "postgres_address";
 const DEVICE_ADDRESS_FILE: &str = "device_address";
 const PID_FILE: &str = "pid";
 const FINGERPRINT_FILE: &str = "fingerprint";
-const LOCK_FILE: &str = "lock";
+/// The file that a running node keeps open and locked.
+pub const LOCK_FILE: &str = "lock";
 /// The member table.
 pub const JOINED_FILE: &str = "joined.json";
 /// The catalog.
@@ -92,9 +94,9 @@ pub struct StateDir {
     data_dir: PathBuf,
     fingerprint: Fingerprint,
     disk: Arc<StateDisk>,
-    lock: File,
+    _lock: FileLock,
     /// The locked [`pid_lock_path`], while the process id is published.
-    pid_lock: Mutex<Option<(File, PathBuf)>>,
+    pid_lock: Mutex<Option<(FileLock, PathBuf)>>,
     has_lost_state: AtomicBool,
     /// The directories of the partitions that are kept although the catalog does not refer to them.
     orphans: Mutex<Vec<PathBuf>>,
@@ -116,14 +118,6 @@ pub(crate) fn node_dir(config: &Config, id: &NodeId) -> PathBuf {
     let candidates =
         candidates.filter(|entry| entry.file_name().to_str().is_some_and(has_node_id)).map(|entry| entry.path());
     candidates.filter(|dir| dir.join(&data_digest).is_dir()).min().unwrap_or(default_dir)
-}
-
-impl Drop for StateDir {
-    fn drop(&mut self) {
-        // Closing is not enough, because a child process also holds the open file between fork and exec. If unlocking
-        // fails, closing releases the lock.
-        let _ = self.lock.unlock();
-    }
 }
 
 impl StateDir {
@@ -148,7 +142,7 @@ impl StateDir {
             data_dir,
             fingerprint,
             disk,
-            lock,
+            _lock: lock,
             pid_lock: Mutex::default(),
             has_lost_state: AtomicBool::new(false),
             orphans: Mutex::default(),
@@ -310,9 +304,8 @@ impl StateDir {
         let path = pid_lock_path(&self.dir, pid);
         let mut pid_lock = self.pid_lock.lock();
         if pid_lock.is_none() {
-            let file = File::create(&path).map_err(io_error(&path))?;
-            file.lock().map_err(io_error(&path))?;
-            *pid_lock = Some((file, path));
+            let lock = FileLock::acquire(&path).map_err(io_error(&path))?;
+            *pid_lock = Some((lock, path));
         }
         self.write(PID_FILE, format!("{pid}\n").as_bytes())
     }
@@ -376,16 +369,14 @@ fn load_from<T: DeserializeOwned>(path: PathBuf) -> Result<Option<T>, StateError
 }
 
 /// Locks a directory. Fails if another process holds the lock.
-fn lock(dir: &Path, id: &NodeId) -> Result<File, StateError> {
+fn lock(dir: &Path, id: &NodeId) -> Result<FileLock, StateError> {
     let path = dir.join(LOCK_FILE);
-    let lock = File::create(&path).map_err(io_error(&path))?;
-    match lock.try_lock() {
-        Ok(()) => Ok(lock),
-        Err(TryLockError::WouldBlock) => {
+    match FileLock::try_acquire(&path).map_err(io_error(&path))? {
+        Some(lock) => Ok(lock),
+        None => {
             let pid = fs::read_to_string(dir.join(PID_FILE)).unwrap_or_default().trim().to_owned();
             Err(StateError::Locked { id: id.clone(), pid, path })
         }
-        Err(TryLockError::Error(source)) => Err(StateError::Io { path, source }),
     }
 }
 
@@ -423,7 +414,7 @@ pub fn local_pid(config: &Config, id: &NodeId) -> Option<u32> {
 /// Returns the process of a local node, or `None` unless it is running and has published its id.
 pub fn local_process(config: &Config, id: &NodeId) -> Option<os::Process> {
     let process = os::Process::open(local_pid(config, id)?);
-    is_held(&pid_lock_path(&node_dir(config, id), process.id())).then_some(process)
+    FileLock::is_held(&pid_lock_path(&node_dir(config, id), process.id())).then_some(process)
 }
 
 /// Returns the file whose lock proves that `pid` is the running node, because only that process locks it exclusively.
@@ -446,12 +437,7 @@ pub fn local_joined_nodes(config: &Config, id: &NodeId) -> JoinedNodes {
 
 /// Returns whether a process holds the lock on the node's directory.
 pub fn is_locked(config: &Config, id: &NodeId) -> bool {
-    is_held(&node_dir(config, id).join(LOCK_FILE))
-}
-
-/// Returns whether a file is locked exclusively. The test takes a shared lock, so that another test ignores it.
-fn is_held(path: &Path) -> bool {
-    File::open(path).is_ok_and(|lock| matches!(lock.try_lock_shared(), Err(TryLockError::WouldBlock)))
+    FileLock::is_held(&node_dir(config, id).join(LOCK_FILE))
 }
 
 fn read_bounded(path: &Path) -> Result<Option<String>, StateError> {

@@ -7,7 +7,7 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read};
 use std::path::{Path, PathBuf};
 
-use overlay_host::os;
+use overlay_host::files;
 use overlay_storage::disk::{Disk, FileChange};
 use parking_lot::Mutex;
 
@@ -67,7 +67,7 @@ impl StateDisk {
     pub fn append(&self, path: &Path, content: &[u8]) -> io::Result<()> {
         let length = fs::metadata(path)?.len();
         self.with_reserve(content.len() as u64, || {
-            self.disk.append(path, content).or_else(|error| truncate(path, length).and(Err(error)))
+            self.disk.append(path, content).or_else(|error| files::truncate(path, length).and(Err(error)))
         })
     }
 
@@ -122,7 +122,7 @@ impl StateDisk {
         let Some(reserve) = reserve.as_ref() else { return };
         let has_room = |bytes: u64| {
             // Some file systems report no size.
-            let space = os::disk_space(&reserve.dir).ok().flatten().filter(|space| space.total > 0);
+            let space = files::disk_space(&reserve.dir).ok().filter(|space| space.total > 0);
             space.is_none_or(|space| space.free >= FREE_BYTES_MIN + bytes)
         };
         let is_usable = !reserve.fill(&self.disk).is_err_and(|error| is_unwritable(&error)) && has_room(0);
@@ -175,12 +175,8 @@ impl Reserve {
         let length = fs::metadata(&path).map_or(0, |metadata| metadata.len());
         length > 0
             && disk.check_allowed(FileChange::Write, &path).is_ok()
-            && truncate(&path, length.saturating_sub(bytes)).is_ok()
+            && files::truncate(&path, length.saturating_sub(bytes)).is_ok()
     }
-}
-
-fn truncate(path: &Path, length: u64) -> io::Result<()> {
-    File::options().write(true).open(path)?.set_len(length)
 }
 
 fn is_unwritable(error: &io::Error) -> bool {

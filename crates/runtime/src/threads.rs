@@ -73,7 +73,7 @@ pub fn init_scan_thread() {
 ///
 /// Time during which the thread was preempted is excluded: on a saturated machine it is a third of the total, and
 /// affects some teams more than others. If the thread blocked, for example on the disk, the elapsed time counts
-/// instead, because the thread was unavailable to other jobs.
+/// instead, because the thread was unavailable to other jobs. Only Linux reports whether a thread blocked.
 pub(crate) fn cpu_time_job_runner(clock: Clock) -> JobRunner {
     Arc::new(move |job| {
         let start = clock();

@@ -6,12 +6,11 @@
 //! Reads are not intercepted, because written data has a digest that detects corruption.
 
 use std::fmt;
-use std::fs::File;
 use std::io::{self, Write};
 use std::path::Path;
 use std::sync::Arc;
 
-use atomic_write_file::AtomicWriteFile;
+use overlay_host::files::{self, Access, Replacement, WritableFile};
 
 /// A file system change that is about to happen.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -47,15 +46,14 @@ impl Disk {
     /// Syncs a directory, so that its entries survive a power loss.
     pub fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         self.check_allowed(FileChange::Sync, dir)?;
-        // On other platforms, a directory cannot be opened as a file, and renames are journaled.
-        if cfg!(unix) { File::open(dir)?.sync_all() } else { Ok(()) }
+        files::sync_dir(dir)
     }
 
     /// Atomically replaces a file's content. After an error or a power loss, the file has either its old or its new
     /// content.
     pub fn replace(&self, path: &Path, content: &[u8]) -> io::Result<()> {
         self.check_allowed(FileChange::Write, path)?;
-        let mut file = AtomicWriteFile::open(path)?;
+        let mut file = Replacement::create(path, Access::Preserved)?;
         file.write_all(content)?;
         self.check_allowed(FileChange::Rename, path)?;
         file.commit()
@@ -65,10 +63,10 @@ impl Disk {
     /// prefix of `content`.
     pub fn append(&self, path: &Path, content: &[u8]) -> io::Result<()> {
         self.check_allowed(FileChange::Write, path)?;
-        let mut file = File::options().append(true).open(path)?;
+        let mut file = WritableFile::append(path)?;
         file.write_all(content)?;
         self.check_allowed(FileChange::Sync, path)?;
-        file.sync_data()
+        file.sync()
     }
 }
 

@@ -8,11 +8,12 @@
 //! A file that a manifest lists is thus never modified. Leftovers of an interrupted run are harmless, and the next run
 //! removes them.
 
-use std::fs::{self, File, TryLockError};
-use std::io::{self, Write};
+use std::fs;
+use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use overlay_core::PartitionId;
+use overlay_host::files::{Access, FileLock, Replacement};
 
 use crate::disk::{Disk, FileChange};
 use crate::error::Error;
@@ -28,16 +29,7 @@ const TEMPORARY_SUFFIX: &str = ".tmp";
 pub struct LockedDir {
     dir: PathBuf,
     disk: Disk,
-    /// The locked file. The operating system releases the lock when the process exits, even after a crash.
-    lock: File,
-}
-
-impl Drop for LockedDir {
-    fn drop(&mut self) {
-        // Closing is not enough, because a child process between fork and exec shares the open file. If unlocking
-        // fails, closing still releases the lock eventually.
-        let _ = self.lock.unlock();
-    }
+    _lock: FileLock,
 }
 
 impl LockedDir {
@@ -45,27 +37,21 @@ impl LockedDir {
     pub fn open(dir: &Path, disk: &Disk) -> Result<LockedDir, Error> {
         create_dir(dir, disk)?;
         let path = dir.join(LOCK_NAME);
-        let lock = disk.check_allowed(FileChange::Write, &path).and_then(|()| File::create(&path));
-        let lock = lock.map_err(Error::io("create", &path))?;
-        match lock.try_lock() {
-            Ok(()) => Ok(LockedDir { dir: dir.to_owned(), disk: disk.clone(), lock }),
-            Err(TryLockError::WouldBlock) => Err(Error::CacheInUse(dir.to_owned())),
-            Err(TryLockError::Error(source)) => Err(Error::Io { action: "lock", path, source }),
+        let lock = disk.check_allowed(FileChange::Write, &path).and_then(|()| FileLock::try_acquire(&path));
+        match lock.map_err(Error::io("create", &path))? {
+            Some(lock) => Ok(LockedDir { dir: dir.to_owned(), disk: disk.clone(), _lock: lock }),
+            None => Err(Error::CacheInUse(dir.to_owned())),
         }
     }
 
     /// Writes a file under a temporary name. Call [`UnsyncedFile::finish`] before committing a manifest that lists it.
     pub fn write(&self, name: &str, bytes: &[u8]) -> Result<UnsyncedFile, Error> {
         let path = self.dir.join(name);
-        let temporary = self.dir.join(format!("{name}{TEMPORARY_SUFFIX}"));
-        let write = || {
-            self.disk.check_allowed(FileChange::Write, &path)?;
-            let mut file = File::create(&temporary)?;
-            file.write_all(bytes)?;
-            Ok(file)
-        };
-        let file = write().map_err(|error| discard_failed_write(&temporary, &path, error))?;
-        Ok(UnsyncedFile { file, temporary, path, disk: self.disk.clone() })
+        self.disk.check_allowed(FileChange::Write, &path).map_err(Error::io("write", &path))?;
+        let mut file =
+            Replacement::with_suffix(&path, TEMPORARY_SUFFIX, Access::Default).map_err(Error::io("write", &path))?;
+        file.write_all(bytes).map_err(Error::io("write", &path))?;
+        Ok(UnsyncedFile { file, path, disk: self.disk.clone() })
     }
 
     /// Writes the rejects file. Writes nothing and returns `None` if `bytes` is empty.
@@ -109,8 +95,7 @@ impl LockedDir {
 /// A file that still has its temporary name and may not be durable yet.
 #[must_use = "the file is not durable or visible until `finish` is called"]
 pub struct UnsyncedFile {
-    file: File,
-    temporary: PathBuf,
+    file: Replacement,
     path: PathBuf,
     disk: Disk,
 }
@@ -118,25 +103,16 @@ pub struct UnsyncedFile {
 impl UnsyncedFile {
     /// Syncs the file and renames it to its final name.
     pub fn finish(self) -> Result<(), Error> {
-        let synced = self.disk.check_allowed(FileChange::Sync, &self.path).and_then(|()| self.file.sync_all());
-        synced.map_err(|error| discard_failed_write(&self.temporary, &self.path, error))?;
+        let synced = self.disk.check_allowed(FileChange::Sync, &self.path).and_then(|()| self.file.sync());
+        synced.map_err(Error::io("write", &self.path))?;
         self.finish_without_sync()
     }
 
     /// Renames the file to its final name. After a power loss, it may have any content.
     pub(crate) fn finish_without_sync(self) -> Result<(), Error> {
-        let finish = || {
-            self.disk.check_allowed(FileChange::Rename, &self.path)?;
-            fs::rename(&self.temporary, &self.path)
-        };
-        finish().map_err(|error| discard_failed_write(&self.temporary, &self.path, error))
+        let renamed = self.disk.check_allowed(FileChange::Rename, &self.path).and_then(|()| self.file.publish());
+        renamed.map_err(Error::io("write", &self.path))
     }
-}
-
-/// Removes a partially written file to free its disk space, and returns the write error.
-fn discard_failed_write(temporary: &Path, path: &Path, error: io::Error) -> Error {
-    let _ = fs::remove_file(temporary);
-    Error::io("write", path)(error)
 }
 
 /// Encodes a partition as Parquet. Returns its manifest entry, without rejects, and the file's bytes.

@@ -20,6 +20,7 @@ use overlay_core::partition_id::DAY_BYTES_MAX;
 use overlay_core::stats::{Bounds, PartitionStats};
 use overlay_core::table::Granularity;
 use overlay_core::{Date, PartitionId, TableSchema};
+use overlay_host::files;
 use parking_lot::{Mutex, MutexGuard, RwLock};
 
 use crate::batch_stats::batch_stats;
@@ -471,6 +472,7 @@ impl ReplicaStore {
         if let Err(error) = written.and_then(|()| writer.commit(&replica.manifest)) {
             if is_new {
                 self.unreferenced.write().remove(&entry.id);
+                drop(writer);
                 // The first error is the one to report.
                 let _ = self.delete(&dir, "writing it failed");
             }
@@ -575,9 +577,9 @@ impl ReplicaStore {
     }
 }
 
-/// Renames a directory. Succeeds if `from` does not exist.
+/// Renames a directory. Succeeds if `from` does not exist. On Windows, it waits for the reads that are in progress.
 fn rename_dir(from: &Path, to: &Path, disk: &Disk) -> Result<(), Error> {
-    match disk.check_allowed(FileChange::Rename, from).and_then(|()| fs::rename(from, to)) {
+    match disk.check_allowed(FileChange::Rename, from).and_then(|()| files::rename(from, to)) {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(Error::io("rename", from)(error)),
         _ => Ok(()),
     }

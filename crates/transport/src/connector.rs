@@ -10,9 +10,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
+use overlay_host::os;
 use socket2::TcpKeepalive;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
-use tokio::net::{TcpSocket, TcpStream, lookup_host};
+use tokio::net::{TcpStream, lookup_host};
 use tonic::transport::server::Connected;
 
 use crate::connection_limiter::ConnectionLease;
@@ -311,22 +312,10 @@ impl Connector for Tcp {
 }
 
 /// Connects to the first reachable host that `address` resolves to.
-///
-/// Sets `SO_REUSEADDR`, because Overlay's default ports lie in the ephemeral range. The system may assign this
-/// connection a port that a node needs to listen on. Without the option, that node could not start until a minute after
-/// the connection closes.
 pub async fn dial(address: &str) -> io::Result<TcpStream> {
     let mut last_error = io::Error::new(ErrorKind::NotFound, format!("could not resolve {address}"));
     for address in lookup_host(address).await? {
-        let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() };
-        let connected = async {
-            let socket = socket?;
-            // On Windows, this option would let another program take over a listening port.
-            if cfg!(unix) {
-                socket.set_reuseaddr(true)?;
-            }
-            socket.connect(address).await
-        };
+        let connected = async { os::tcp_socket(address)?.connect(address).await };
         match connected.await {
             Ok(stream) => return Ok(stream),
             Err(error) => last_error = error,
@@ -410,6 +399,7 @@ mod tests {
     }
 
     /// A node can listen on the local port of an outgoing connection, both while it is open and after it closes.
+    #[cfg_attr(windows, ignore = "Windows cannot share the port of an open connection safely")]
     #[tokio::test]
     async fn outgoing_port_remains_bindable() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -422,8 +412,8 @@ mod tests {
         TcpListener::bind(local_address).await.expect("the port can be bound after the connection has closed");
     }
 
-    #[cfg(target_os = "linux")]
     #[tokio::test]
+    #[cfg_attr(not(target_os = "linux"), ignore = "other systems discard received data on a reset")]
     async fn connection_that_was_reset_while_queued_is_still_read() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let mut outgoing = dial(&listener.local_addr().unwrap().to_string()).await.unwrap();

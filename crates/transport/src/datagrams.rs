@@ -1,11 +1,15 @@
 //! Datagram sockets for the failure detector's probes between any two members, over UDP or a simulated network.
 
 use std::io::{self, ErrorKind};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use overlay_host::os;
+use socket2::{Domain, Socket, Type};
 use tokio::net::{UdpSocket, lookup_host};
+
+use crate::listener::{bind_dual_stack, bind_first};
 
 /// A factory for datagram sockets.
 #[async_trait]
@@ -37,8 +41,15 @@ pub struct Udp;
 #[async_trait]
 impl DatagramNetwork for Udp {
     async fn bind(&self, address: &str) -> io::Result<Arc<dyn DatagramSocket>> {
-        Ok(Arc::new(UdpSocket::bind(address).await?))
+        Ok(Arc::new(bind_first(address, bind_udp).await?))
     }
+}
+
+fn bind_udp(address: SocketAddr) -> io::Result<UdpSocket> {
+    let socket = Socket::new(Domain::for_address(address), Type::DGRAM, None)?;
+    bind_dual_stack(&socket, address)?;
+    socket.set_nonblocking(true)?;
+    UdpSocket::from_std(socket.into())
 }
 
 #[async_trait]
@@ -50,7 +61,14 @@ impl DatagramSocket for UdpSocket {
     async fn resolve(&self, address: &str) -> io::Result<SocketAddr> {
         let local = self.local_addr()?;
         let resolved = lookup_host(address).await?.min_by_key(|resolved| resolved.is_ipv4() != local.is_ipv4());
-        resolved.ok_or_else(|| io::Error::new(ErrorKind::NotFound, format!("could not resolve {address}")))
+        let Some(resolved) = resolved else {
+            return Err(io::Error::new(ErrorKind::NotFound, format!("could not resolve {address}")));
+        };
+        match resolved.ip() {
+            // Only Linux accepts a plain IPv4 address on an IPv6 socket.
+            IpAddr::V4(ip) if local.is_ipv6() => Ok(SocketAddr::from((ip.to_ipv6_mapped(), resolved.port()))),
+            _ => Ok(resolved),
+        }
     }
 
     async fn send(&self, datagram: &[u8], to: SocketAddr) -> io::Result<()> {
@@ -58,6 +76,6 @@ impl DatagramSocket for UdpSocket {
     }
 
     async fn receive(&self, buffer: &mut [u8]) -> io::Result<usize> {
-        Ok(self.recv_from(buffer).await?.0)
+        os::receive_datagram(self, buffer).await
     }
 }

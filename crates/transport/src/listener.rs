@@ -8,7 +8,7 @@
 //! If descriptors run out anyway, `accept` fails immediately on every attempt, so retries are delayed.
 
 use std::io::{self, ErrorKind};
-use std::net::SocketAddr;
+use std::net::{Ipv6Addr, SocketAddr};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -16,8 +16,10 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use futures::{Stream, StreamExt, stream};
+use overlay_host::os;
+use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpStream, lookup_host};
 use tokio::time::{Sleep, sleep};
 
 use crate::coalescing::CoalescingStream;
@@ -45,7 +47,7 @@ const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// The number of connections that may wait to be accepted, if the system allows as many. Beyond the default of 128, a
 /// client waits for a retransmission, and many sensors write at the same moment.
-const BACKLOG: i32 = 4096;
+const BACKLOG: u32 = 4096;
 
 /// The number of attempts to bind a port that is in use, and the delay between them: two seconds in total.
 const BIND_ATTEMPTS_MAX: u32 = 20;
@@ -81,15 +83,37 @@ pub(super) async fn bind(address: &str) -> io::Result<TcpListener> {
     let mut attempts_left = BIND_ATTEMPTS_MAX;
     loop {
         attempts_left -= 1;
-        match TcpListener::bind(address).await {
+        match bind_first(address, bind_tcp).await {
             Err(error) if error.kind() == ErrorKind::AddrInUse && attempts_left > 0 => sleep(BIND_RETRY_DELAY).await,
-            bound => {
-                let listener = bound?;
-                socket2::SockRef::from(&listener).listen(BACKLOG)?;
-                return Ok(listener);
-            }
+            bound => return bound,
         }
     }
+}
+
+/// Binds the first usable address that `address` resolves to.
+pub(super) async fn bind_first<T>(address: &str, bind: fn(SocketAddr) -> io::Result<T>) -> io::Result<T> {
+    let mut last_error = io::Error::new(ErrorKind::NotFound, format!("could not resolve {address}"));
+    for address in lookup_host(address).await? {
+        match bind(address) {
+            Ok(socket) => return Ok(socket),
+            Err(error) => last_error = error,
+        }
+    }
+    Err(last_error)
+}
+
+fn bind_tcp(address: SocketAddr) -> io::Result<TcpListener> {
+    let socket = os::tcp_socket(address)?;
+    bind_dual_stack(&SockRef::from(&socket), address)?;
+    socket.listen(BACKLOG)
+}
+
+/// Binds a socket so that the address `::` includes IPv4, which is not the default on Windows.
+pub(super) fn bind_dual_stack(socket: &socket2::Socket, address: SocketAddr) -> io::Result<()> {
+    if address.ip() == Ipv6Addr::UNSPECIFIED {
+        socket.set_only_v6(false)?;
+    }
+    socket.bind(&address.into())
 }
 
 /// Returns the listener's connections with Nagle's algorithm disabled. tonic's own setting does not apply to a listener

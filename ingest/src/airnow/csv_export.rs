@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use arrow::array::{Array, AsArray, RecordBatch, StringArray};
 use arrow::datatypes::{DataType, Float64Type, Int8Type, Int16Type, Int32Type, TimestampSecondType};
 use overlay_core::Date;
+use overlay_host::files;
 use overlay_storage::{Error, PartitionReplica};
 
 use crate::airnow::row::MISSING;
@@ -60,7 +61,7 @@ impl CsvExporter {
     /// Publishes the export by renaming the staging directory to `data`.
     pub fn commit(mut self) -> Result<(), Error> {
         let data_dir = self.dir.join("data");
-        fs::rename(&self.staging, &data_dir).map_err(Error::io("rename to", &data_dir))?;
+        files::rename(&self.staging, &data_dir).map_err(Error::io("rename to", &data_dir))?;
         self.is_committed = true;
         Ok(())
     }

@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use overlay_config::{ACME_DIRECTORY_DEFAULT, Config};
+use overlay_host::shell::Shell;
 use overlay_node::acme::{AcmeStore, ORDER_TIMEOUT};
 use serde_json::json;
 
@@ -67,9 +68,9 @@ pub fn wait_for_certificate(config: &Config) -> Result<Option<String>, CliError>
     let deadline = Instant::now() + WAIT_MAX;
     while store.certificate().is_none() {
         if let Some(failure) = store.failure() {
+            let restart = Shell::current().and("overlay down", "overlay up --detach");
             return Err(CliError::new(Exit::FAILED, failure.message).hint(format!(
-                "{}. The node keeps running and retries; to retry now, run `overlay down && overlay up --detach`, and \
-                 then `overlay doctor`",
+                "{}. The node keeps running and retries; to retry now, run `{restart}`, and then `overlay doctor`",
                 failure.hint
             )));
         }

@@ -4,7 +4,7 @@
 //! A failed order of a public certificate removes nothing, because the node works without it and retries.
 
 use std::fs;
-use std::io::{self, Write};
+use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
 use std::path::Path;
 
@@ -13,7 +13,9 @@ use overlay_cluster::tokens::AccessRole;
 use overlay_config::{DEFAULT_TEAM, is_loopback, is_table_name, join_host_port};
 use overlay_config_file::{BUNDLED_CONFIG_PATH, STATE_DIR};
 use overlay_core::api::table_scope::TableScope;
+use overlay_host::files::{self, Access};
 use overlay_host::os;
+use overlay_host::shell::{self, Shell};
 use overlay_runtime::key_file;
 
 use super::acme::{self, AcmeArgs};
@@ -137,7 +139,7 @@ fn create(
             .and_then(|unit| fs::write(UNIT_FILE, unit))
             .map_err(|error| write_error(UNIT_FILE, &error))?;
     }
-    os::create_private_dir(Path::new(STATE_DIR)).map_err(|error| write_error(STATE_DIR, &error))?;
+    files::create_private_dir(Path::new(STATE_DIR)).map_err(|error| write_error(STATE_DIR, &error))?;
 
     let global_args = GlobalArgs { config: CONFIG_FILE.into(), leader: Vec::new() };
     let overrides = OverrideArgs::default();
@@ -178,7 +180,10 @@ fn print_next_steps(public_url: Option<&str>, address: &str, device_address: &st
     println!("devices  http://{device_address}/write");
     println!("         InfluxDB line protocol, without TLS. The password or token is in {DEVICE_TOKEN_FILE}.");
     println!("         It may add rows to: {tables}");
-    println!("try      curl -H \"Authorization: Token $(cat {DEVICE_TOKEN_FILE})\" http://{device_address}/write \\");
+    let shell = Shell::current();
+    // PowerShell reads this in the same way.
+    let header = format!("\"Authorization: Token $(cat {DEVICE_TOKEN_FILE})\"");
+    println!("try      {} -H {header} http://{device_address}/write {}", shell.curl(), shell.continuation());
     println!("           -d '{},sensor=garden pm25=12.5'", tables.names().first().map_or("air", String::as_str));
     println!("connect  overlay device add --help    (PurpleAir, AirGradient and others, each with its own token)");
     println!("stop     overlay down");
@@ -186,6 +191,9 @@ fn print_next_steps(public_url: Option<&str>, address: &str, device_address: &st
     if os::systemd_user_id().is_some() {
         println!("\nTo let systemd run the node, also after a reboot:");
         println!("  overlay down && sudo cp {UNIT_FILE} /etc/systemd/system/ && sudo systemctl enable --now overlay");
+    } else if let (Ok(program), Ok(directory)) = (std::env::current_exe(), std::env::current_dir()) {
+        let instructions = shell::start_at_boot(&program, &format!("node --id {NODE_ID}"), &directory);
+        println!("\nTo start the node after a reboot, {instructions}");
     }
     super::console::warn_if_not_built("there is no console");
 }
@@ -211,9 +219,7 @@ fn systemd_unit(user_id: u32, has_low_port: bool) -> io::Result<String> {
 }
 
 fn write_secret(name: &str, secret: &str) -> io::Result<()> {
-    let mut file = os::append_to_private_file(Path::new(name))?;
-    writeln!(file, "{secret}")?;
-    file.sync_all()
+    files::replace(Path::new(name), format!("{secret}\n").as_bytes(), Access::Private)
 }
 
 fn write_error(name: &str, error: &io::Error) -> CliError {
@@ -235,8 +241,13 @@ fn bind(ip: IpAddr, port: u16, option: &str) -> Result<(TcpListener, u16), CliEr
     let bound = TcpListener::bind((ip, port)).and_then(|listener| Ok((listener.local_addr()?.port(), listener)));
     bound.map(|(port, listener)| (listener, port)).map_err(|error| {
         let mut hint = format!("choose another port with {option}");
-        if error.kind() == io::ErrorKind::PermissionDenied && port < UNPRIVILEGED_PORT_MIN {
-            hint = format!("{hint}, or run `sudo sysctl net.ipv4.ip_unprivileged_port_start={port}`");
+        if error.kind() == io::ErrorKind::PermissionDenied
+            && port < UNPRIVILEGED_PORT_MIN
+            && let Some(command) = shell::allow_low_port(port)
+        {
+            hint = format!("{hint}, or run `{command}`");
+        } else if error.kind() == io::ErrorKind::PermissionDenied {
+            hint = format!("{} (use {option})", os::FORBIDDEN_PORT_HINT);
         }
         CliError::with_cause(Exit::FAILED, format!("cannot listen on {}", SocketAddr::new(ip, port)), &error).hint(hint)
     })

@@ -6,6 +6,7 @@ use overlay_core::NodeId;
 use overlay_core::api::failure::Failure;
 use overlay_core::ids::join_ids;
 use overlay_core::plural::{agree, plural};
+use overlay_host::shell::Shell;
 use overlay_transport::members::MemberConnection;
 
 use crate::cli::access::TLS_SCHEME;
@@ -27,7 +28,8 @@ pub(super) fn call_members<T>(
 pub fn create_token(global_args: &GlobalArgs) -> Result<Exit, CliError> {
     let (token, address) = call_members(global_args, MemberConnection::create_token)?;
     println!("{address}#{token}");
-    eprintln!("valid for one node and one hour; use it with `OVERLAY_JOIN=HOST:PORT#TOKEN overlay node`");
+    let command = Shell::current().with_variable("OVERLAY_JOIN", "HOST:PORT#TOKEN", "overlay node");
+    eprintln!("valid for one node and one hour; use it with `{command}`");
     Ok(Exit::OK)
 }
 

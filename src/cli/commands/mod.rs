@@ -43,9 +43,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Parser, Subcommand};
-use clap_complete::Shell;
 use overlay_client::Client;
 use overlay_core::api::failure::Failure;
+use overlay_host::shell::Shell;
 
 use super::arguments::{
     DemoArgs, DoctorArgs, DownArgs, GetArgs, GlobalArgs, ImportArgs, ListArgs, ListFormat, LogsArgs, MetricsArgs,
@@ -142,10 +142,10 @@ pub enum Command {
     ///
     /// With a configuration file, --id selects the node. Without one, the node starts a new cluster, resumes the one in
     /// this directory, or joins the cluster given by --join.
-    #[command(after_help = "Examples:
+    #[command(after_help = format!("Examples:
   overlay node --id B
   overlay node
-  OVERLAY_JOIN=192.168.1.2:60051#TOKEN overlay node")]
+  {}", Shell::current().with_variable("OVERLAY_JOIN", "192.168.1.2:60051#TOKEN", "overlay node")))]
     Node(NodeArgs),
     /// Start the configured nodes (a single node if none are configured)
     ///
@@ -183,7 +183,8 @@ pub enum Command {
     ///
     /// Creates the table or appends to it. The columns, their types and the time column are inferred from the whole
     /// input. Later imports reuse the reader options of the first, and widen types if they need to. An import is
-    /// atomic, and it is safe to repeat; a file that grows needs --key. Temporary files go to $TMPDIR, or else to /var/tmp.
+    /// atomic, and it is safe to repeat; a file that grows needs --key. Temporary files go to $TMPDIR, or else to /var/tmp
+    /// (%TMP% on Windows).
     ///
     /// It also reads ICARTT, NASA Ames and InfluxDB's exports. An import of line protocol is not atomic.
     ///
@@ -411,7 +412,7 @@ pub enum GenerateCommand {
     /// Print a shell completion script
     #[command(after_help = "Examples:
   overlay generate completions bash > ~/.local/share/bash-completion/completions/overlay")]
-    Completions { shell: Shell },
+    Completions { shell: clap_complete::Shell },
     /// Print the manual, or write its pages to a directory
     #[command(after_help = "Examples:
   overlay generate man ~/.local/share/man/man1 && man overlay-query")]

@@ -41,7 +41,6 @@ const PORT_CHOICES_MAX: u32 = 3;
 
 /// Runs the node.
 pub fn run(global_args: &GlobalArgs, arguments: &NodeArgs) -> Result<Exit, CliError> {
-    os::raise_descriptor_limit();
     limit_panic_messages();
     let (mut target, id) = resolve_identity(global_args, arguments)?;
     state_format::check_node(&target.config, &id).map_err(|error| CliError::from_error(Exit::FAILED, &error))?;

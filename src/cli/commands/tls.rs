@@ -5,13 +5,14 @@
 
 use std::collections::BTreeSet;
 use std::error::Error;
-use std::fs::{self, File};
+use std::fs;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Subcommand;
 use overlay_config::{Config, TLS_DIR};
+use overlay_host::files::{self, Access, FileLock, Replacement};
 use overlay_host::os;
 use overlay_transport::tls::{CA_FILE, CERTIFICATE_FILE, KEY_FILE, NodeTls};
 use rcgen::{
@@ -91,7 +92,7 @@ pub fn run(global_args: &GlobalArgs, TlsCommand::Init { mut hosts }: TlsCommand)
         let host = names[0].clone();
         let is_own = names.iter().any(|name| own_hosts.contains(name))
             || (is_own_host_unknown && index == 0 && (has_cluster || !own_dir.exists()));
-        let dir = if is_own { own_dir.clone() } else { authority.dir.join("hosts").join(&host) };
+        let dir = if is_own { own_dir.clone() } else { authority.dir.join("hosts").join(files::portable_name(&host)) };
         names.extend(own_hosts.iter().filter(|_| is_own).cloned());
         names.extend(config.iter().flat_map(|config| config.http_hosts.clone()));
         authority.issue(names, &dir).map_err(|error| creation_error(&dir, &*error))?;
@@ -180,7 +181,7 @@ struct Authority {
     issuer: Issuer<'static, KeyPair>,
     /// The PEM certificates of this CA, and of any others that the operator has installed beside it.
     trusted: String,
-    _lock: File,
+    _lock: FileLock,
 }
 
 impl Authority {
@@ -188,8 +189,9 @@ impl Authority {
     fn open(state_dir: &Path) -> Result<Authority, Box<dyn Error>> {
         let dir = state_dir.join(CA_DIR);
         fs::create_dir_all(&dir)?;
-        let lock = os::append_to_private_file(&dir.join("lock"))?;
-        lock.lock()?;
+        let lock_path = dir.join("lock");
+        files::create_private_file(&lock_path)?;
+        let lock = FileLock::acquire(&lock_path)?;
         let mut params = certificate_params("Overlay CA", Vec::new(), CA_DAYS)?;
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
@@ -239,11 +241,8 @@ fn certificate_params(subject: &str, names: Vec<String>, days: u32) -> Result<Ce
 
 /// Replaces a file atomically. Only the owner can read a key.
 fn replace(dir: &Path, name: &str, content: &str) -> io::Result<()> {
-    let temp_path = dir.join(format!(".{name}.new"));
-    let mut file =
-        if name.ends_with(".key") { os::append_to_private_file(&temp_path) } else { File::create(&temp_path) }?;
-    file.set_len(0)?;
+    let access = if name.ends_with(".key") { Access::Private } else { Access::Default };
+    let mut file = Replacement::with_suffix(&dir.join(name), ".new", access)?;
     file.write_all(content.as_bytes())?;
-    file.sync_all()?;
-    fs::rename(temp_path, dir.join(name))
+    file.commit()
 }

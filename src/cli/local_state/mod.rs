@@ -13,6 +13,8 @@ use overlay_cluster::routing::JoinedNodes;
 use overlay_config::{Config, TLS_DIR, is_loopback, join_host_port};
 use overlay_config_file::{Project, STATE_DIR};
 use overlay_core::NodeId;
+use overlay_host::files;
+use overlay_host::shell::Shell;
 use overlay_node::members::retirement::RetiredDirectory;
 use overlay_runtime::key_file::{self, KeyError};
 use overlay_runtime::state_dir;
@@ -130,7 +132,7 @@ pub fn rename_node_dir(id: &NodeId, old_port: u16, new_port: u16) -> Result<(), 
         _ if node_dirs.contains(&previous) => &previous,
         _ => return Ok(()),
     };
-    let result = fs::rename(current, &target);
+    let result = files::rename(current, &target);
     result.map_err(|error| CliError::with_cause(Exit::FAILED, format!("cannot rename {}", current.display()), &error))
 }
 
@@ -156,7 +158,7 @@ pub fn save_key_from_env(state_dir: &Path) -> Result<(), CliError> {
     key_file::store_if_absent(state_dir, key.to_string_lossy().trim()).map_err(|error| match error {
         KeyError::Malformed { .. } => {
             let message = format!("{KEY_VARIABLE} is not a valid key: expected 64 hexadecimal digits");
-            CliError::new(Exit::USAGE, message).hint("generate one with `openssl rand -hex 32`")
+            CliError::new(Exit::USAGE, message).hint(format!("generate one with `{}`", Shell::current().random_key()))
         }
         error => CliError::from_error(Exit::FAILED, &error),
     })

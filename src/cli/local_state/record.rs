@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use overlay_config::{Config, HttpPort, JoiningProcess, ProcessConfig, join_host_port};
 use overlay_core::{NodeId, Role, Team};
+use overlay_host::files::FileLock;
 use overlay_runtime::journal::{COPY_SUFFIX, Journal, JournalFiles, file_paths};
 use overlay_runtime::key_file;
 use overlay_runtime::state_dir;
@@ -156,12 +157,11 @@ pub fn claim_resumable(matches: impl Fn(&JoinRecord) -> bool) -> impl Iterator<I
 }
 
 /// The locked files of the ids that this process has claimed.
-static CLAIMS: Mutex<Vec<fs::File>> = Mutex::new(Vec::new());
+static CLAIMS: Mutex<Vec<FileLock>> = Mutex::new(Vec::new());
 
 /// Tries to lock a node id for this process. Returns whether it succeeded.
 pub fn claim(id: &NodeId) -> bool {
-    let lock = fs::File::create(records_dir().join(format!("{id}.lock")));
-    let Some(lock) = lock.ok().filter(|lock| lock.try_lock().is_ok()) else { return false };
+    let Ok(Some(lock)) = FileLock::try_acquire(&records_dir().join(format!("{id}.lock"))) else { return false };
     // The OS releases the lock when the process exits.
     CLAIMS.lock().push(lock);
     true

@@ -3,9 +3,9 @@
 use overlay_air_rules::names::{fold, is_known_parameter, parameter_name};
 use overlay_columnar::line_protocol::{FIELD_SUFFIX, TAG_SUFFIX};
 use overlay_core::declaration::{Checks, Declaration, DeclaredValue, SitesTable, Term};
-use overlay_core::suggestion::shell_quote;
 use overlay_core::table::ColumnDef;
 use overlay_core::{TableSchema, value_expression};
+use overlay_host::shell::Shell;
 use overlay_import::ImportSpec;
 use overlay_sql::syntax::guards::guard_expression;
 
@@ -116,7 +116,7 @@ impl Options {
         if declaration.site.column().is_none()
             && let Some(site) = find(schema, SITE_NAMES).filter(|site| is_key(schema, site))
         {
-            return Err(DeclareError::MissingSite(shell_quote(&site)));
+            return Err(DeclareError::MissingSite(Shell::current().quote(&site)));
         }
         if sites.is_some() && declaration.latitude.is_none() && declaration.site_name.is_none() {
             return Err(DeclareError::MissingCoordinates);
@@ -245,7 +245,8 @@ pub fn command(table: &str, declaration: &Declaration) -> String {
         ("interval", declaration.interval_s.map(|seconds| format!("{seconds}s"))),
         ("stamp", declaration.is_end_stamped.then(|| "end".to_owned())),
     ]);
-    let options = options.into_iter().filter_map(|(name, value)| Some(format!(" --{name} {}", shell_quote(&value?))));
+    let options =
+        options.into_iter().filter_map(|(name, value)| Some(format!(" --{name} {}", Shell::current().quote(&value?))));
     let checked = if declaration.is_checked { " --checked" } else { "" };
     format!("table declare {table}{}{checked}", options.collect::<String>())
 }

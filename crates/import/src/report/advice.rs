@@ -4,7 +4,7 @@ use arrow::array::Array;
 use arrow::datatypes::{DataType, TimeUnit};
 use overlay_core::TableSchema;
 use overlay_core::plural::plural;
-use overlay_core::suggestion::shell_quote;
+use overlay_host::shell::Shell;
 
 use super::summary::{LISTED_MAX, Summary, with_profiles};
 use super::unparsed::Unparsed;
@@ -65,7 +65,8 @@ impl Summary<'_> {
         let is_number = found.target.data_type == DataType::Float64;
         if is_number && found.words().next().is_none() {
             let value = format!("{}=DOUBLE", target.name);
-            let text = format!("{start} quotes. Pass --type {} to compute with its numbers.", shell_quote(&value));
+            let text =
+                format!("{start} quotes. Pass --type {} to compute with its numbers.", Shell::current().quote(&value));
             return Note::warning(text).with_options(&["type"]).with_value(value).with_replace();
         }
         if is_number && found.has_only_marks() {
@@ -90,7 +91,8 @@ impl Summary<'_> {
             && self.nulls.iter().all(|null| null.matches('=').count() == 1 && !null.contains(';'));
         let start = "some values look like marks for missing values";
         self.report.notes.push(if is_expressible {
-            let flags = Vec::from_iter(self.nulls.iter().map(|null| format!("--null {}", shell_quote(null))));
+            let flags =
+                Vec::from_iter(self.nulls.iter().map(|null| format!("--null {}", Shell::current().quote(null))));
             let note = Note::warning(format!("{start}. Pass {} if they are.", flags.join(" ")));
             note.with_options(&["null"]).with_value(self.nulls.join("; ")).with_replace()
         } else {
@@ -145,7 +147,7 @@ impl Summary<'_> {
             text += " --time and --time-format describe a time.";
             Note::warning(text).with_options(&["time", "time_format"])
         } else {
-            text += &format!(" Pass --time {} to {effect}.", shell_quote(&value));
+            text += &format!(" Pass --time {} to {effect}.", Shell::current().quote(&value));
             Note::new(text).with_options(&["time"]).with_value(value).with_replace()
         };
         self.report.notes.push(note);

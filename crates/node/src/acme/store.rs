@@ -3,15 +3,14 @@
 //! A file that cannot be read counts as missing, so the node replaces it.
 
 use std::fs;
-use std::io::{self, Write};
+use std::io;
 use std::path::{Path, PathBuf};
 
 use instant_acme::AccountCredentials;
 use overlay_config::AcmeConfig;
-use overlay_host::os;
+use overlay_host::files::{self, Access};
 use overlay_transport::public_tls::PublicCertificate;
 use serde::{Deserialize, Serialize};
-use tempfile::NamedTempFile;
 use xxhash_rust::xxh3::xxh3_64;
 
 const ACCOUNT_FILE: &str = "account.json";
@@ -95,11 +94,6 @@ impl AcmeStore {
 }
 
 fn replace(dir: &Path, path: &Path, content: &[u8]) -> io::Result<()> {
-    os::create_private_dir(dir)?;
-    // A temporary file has the mode 0600.
-    let mut file = NamedTempFile::new_in(dir)?;
-    file.write_all(content)?;
-    file.as_file().sync_all()?;
-    file.persist(path)?;
-    Ok(())
+    files::create_private_dir(dir)?;
+    files::replace(path, content, Access::Private)
 }

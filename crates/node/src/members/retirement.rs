@@ -10,7 +10,8 @@ use std::{fs, io};
 
 use overlay_config::Config;
 use overlay_core::{NodeId, PartitionId};
-use overlay_runtime::state_dir::StateDir;
+use overlay_host::files::{self, FileLock};
+use overlay_runtime::state_dir::{LOCK_FILE, StateDir};
 use overlay_storage::{Disk, ReplicaStore};
 
 use crate::fingerprint;
@@ -64,6 +65,8 @@ impl RetiredDirectory {
                 }
             }
         }
+        // The aborted tasks of the node may not have released its lock yet.
+        FileLock::remove(&self.directory.join(LOCK_FILE))?;
         if !has_unconfirmed_replicas {
             return fs::remove_dir_all(&self.directory).map(|()| None);
         }
@@ -72,7 +75,7 @@ impl RetiredDirectory {
         let unused_path =
             (1..u32::MAX).map(|n| self.archive_dir.join(format!("{name}-{n}"))).find(|path| !path.exists());
         let destination = unused_path.ok_or(io::ErrorKind::AlreadyExists)?;
-        fs::rename(&self.directory, &destination)?;
+        files::rename(&self.directory, &destination)?;
         Ok(Some(destination))
     }
 }

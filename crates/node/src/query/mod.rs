@@ -22,7 +22,6 @@
 //! - [`local`]: runs queries without a cluster, for `--local`.
 
 pub(crate) mod core_monitor;
-#[cfg_attr(not(test), warn(clippy::disallowed_methods))]
 pub mod coverage_check;
 pub(crate) mod direct_read;
 pub(crate) mod execution;

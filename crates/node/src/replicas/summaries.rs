@@ -15,7 +15,7 @@ use overlay_core::PartitionId;
 use overlay_engine::segment::Resolution;
 use overlay_engine::storage::store::{PartitionStorage, Store};
 use overlay_engine::summary::{BlockId, BlockSource, ROWS_MIN, Summaries, may_have_frequent_rows};
-use overlay_host::os;
+use overlay_host::files;
 use overlay_membership::Membership;
 use overlay_results::billing::Billing;
 use overlay_runtime::environment::Threads;
@@ -190,7 +190,7 @@ impl Summarizer {
 
     fn has_disk_space(&self) -> bool {
         let state_dir = self.membership.state_dir();
-        let space = os::disk_space(state_dir.path()).ok().flatten();
+        let space = files::disk_space(state_dir.path()).ok();
         // Some file systems report no size.
         !state_dir.disk().is_full() && space.is_none_or(|space| space.total == 0 || space.free >= FREE_BYTES_MIN)
     }

@@ -13,7 +13,7 @@ use overlay_core::api::status::{LOG_GAP_DATE, MemberStatus, NodeStatus, Partitio
 use overlay_core::lengths::to_u32;
 use overlay_core::{NodeId, PartitionId};
 use overlay_engine::storage::store::Store;
-use overlay_host::os;
+use overlay_host::{files, os};
 use overlay_membership::catalog_snapshot::CatalogSnapshot;
 use overlay_scheduler::admission::FlowCounters;
 use overlay_scheduler::fairness::Flow;
@@ -66,7 +66,7 @@ impl StatusView {
             fingerprint_keys: node.fingerprint.keys().clone(),
             unix_us: micros(membership.unix_time()),
             data_source: self.data_source(),
-            disk: os::disk_identity(membership.state_dir().path()).unwrap_or_default(),
+            disk: files::disk_identity(membership.state_dir().path()).unwrap_or_default(),
             storage_warnings: membership.state_dir().warnings(),
             links,
             leader: membership.leader().id,

@@ -20,6 +20,7 @@ use bytes::Bytes;
 use overlay_columnar::encoding::checksum;
 use overlay_core::TableSchema;
 use overlay_core::lengths::to_u32;
+use overlay_host::files::WritableFile;
 use parking_lot::{Mutex, MutexGuard};
 
 use self::redo::{Placed, RedoFiles};
@@ -327,7 +328,7 @@ struct Unsynced<'a> {
     copy: &'a LogCopy,
     state: MutexGuard<'a, CopyState>,
     append: &'a Append,
-    file: File,
+    file: WritableFile,
 }
 
 impl<'a> Unsynced<'a> {
@@ -342,7 +343,7 @@ impl<'a> Unsynced<'a> {
     fn finish(mut self, is_durable: bool) -> Result<(), Error> {
         if !is_durable {
             let path = self.copy.path(self.append.segment);
-            let sync = self.copy.disk.check_allowed(FileChange::Sync, &path).and_then(|()| self.file.sync_data());
+            let sync = self.copy.disk.check_allowed(FileChange::Sync, &path).and_then(|()| self.file.sync());
             sync.map_err(Error::io("append to", &path))?;
         }
         self.state.synced.add(self.append.segment, self.append.record.len() as u64);
@@ -370,9 +371,9 @@ impl LogCopy {
             state.segments.insert(append.segment);
             sync_dir(&self.dir, &self.disk)?;
         }
-        let write = || -> io::Result<File> {
+        let write = || -> io::Result<WritableFile> {
             self.disk.check_allowed(FileChange::Write, &path)?;
-            let mut file = File::options().append(true).open(&path)?;
+            let mut file = WritableFile::append(&path)?;
             file.write_all(&append.record)?;
             Ok(file)
         };

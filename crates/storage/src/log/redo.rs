@@ -9,6 +9,7 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 
+use overlay_host::files::WritableFile;
 use parking_lot::Mutex;
 
 use super::{HEADER_BYTES, copy_dir, first_payload, list, segment_path, write_header};
@@ -165,14 +166,14 @@ impl RedoFiles {
 
     /// A sync alone would not do: after a failed writeback, the kernel reports the error once and forgets the pages.
     fn rewrite(&self, path: &Path, records: &[Placed<'_>]) -> io::Result<()> {
-        let mut file = File::options().write(true).open(path)?;
+        let mut file = WritableFile::open(path)?;
         self.disk.check_allowed(FileChange::Write, path)?;
         for adjacent in records.chunk_by(|a, b| a.offset.checked_add(a.record.len() as u64) == Some(b.offset)) {
             file.seek(SeekFrom::Start(adjacent[0].offset))?;
             file.write_all(&Vec::from_iter(adjacent.iter().map(|placed| placed.record)).concat())?;
         }
         self.disk.check_allowed(FileChange::Sync, path)?;
-        file.sync_data()
+        file.sync()
     }
 
     fn path(&self, number: u64) -> PathBuf {

@@ -3,6 +3,7 @@
 use std::env;
 use std::io::{self, IsTerminal, Write};
 
+use overlay_host::shell::Shell;
 use overlay_output::table::wrap;
 
 use super::diagram::DEAD_MARKER;
@@ -144,9 +145,10 @@ impl Printer {
         self.command(&format!("overlay {}", quoted.collect::<Vec<_>>().join(" ")))
     }
 
-    /// Prints a shell command, continued with backslashes if it is long.
+    /// Prints a shell command, on several lines if it is long.
     pub fn command(&mut self, text: &str) -> io::Result<()> {
-        self.block(Style::Bold, &format!("$ {}", wrap(text, WIDTH - MARGIN.len() - 6).join(" \\\n    ")))
+        let separator = format!(" {}\n    ", Shell::current().continuation());
+        self.block(Style::Bold, &format!("$ {}", wrap(text, WIDTH - MARGIN.len() - 6).join(&separator)))
     }
 
     /// Prints the stderr of a command and highlights its errors.

@@ -7,6 +7,7 @@ use overlay_core::api::request::{QueryKind, RangeFilter};
 use overlay_core::api::status::{MemberStatus, NodeStatus};
 use overlay_core::plural::plural;
 use overlay_core::{DateRange, NodeId, Role};
+use overlay_host::shell::Shell;
 use overlay_output::table::{TextTable, format_bytes, format_count, wrap};
 
 use super::printer::{Printer, Style};
@@ -313,7 +314,7 @@ impl<'a> Demo<'a> {
 
     fn kill(&mut self, node: &NodeId) -> Result<(), DemoError> {
         let pid = self.sandbox.kill(node)?;
-        Ok(self.out.command(&format!("kill -9 {pid}  # node {node}"))?)
+        Ok(self.out.command(&format!("{} {pid}  # node {node}", Shell::current().kill()))?)
     }
 
     fn verify(&mut self, result: &QueryResult, expected: &QueryResult) -> Result<(), DemoError> {

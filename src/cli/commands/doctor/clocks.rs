@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use overlay_core::NodeId;
+use overlay_host::shell;
 
 use super::finding::Finding;
 use super::probe::{ClockOffset, Probe, ProbeOutcome};
@@ -39,7 +40,7 @@ fn check_skew(host: &str, id: &NodeId, offset: ClockOffset) -> Finding {
     if ahead_us.unsigned_abs().saturating_sub(uncertainty_us) <= SKEW_MAX_US {
         return Finding::ok(text);
     }
-    Finding::warning(text, "synchronize both clocks with NTP, for example: timedatectl set-ntp true")
+    Finding::warning(text, format!("synchronize both clocks with NTP, for example: {}", shell::synchronize_clock()))
 }
 
 fn format_micros(us: u64) -> String {

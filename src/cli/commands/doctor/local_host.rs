@@ -9,7 +9,9 @@ use std::path::{Path, PathBuf};
 use overlay_config::{AcmeConfig, Config, ProcessConfig};
 use overlay_core::NodeId;
 use overlay_core::plural::{agree, plural};
-use overlay_host::os::{DiskSpace, disk_space, unix_time};
+use overlay_host::files::{DiskSpace, disk_space};
+use overlay_host::os::{FORBIDDEN_PORT_HINT, unix_time};
+use overlay_host::shell;
 use overlay_node::acme::AcmeStore;
 use overlay_output::table::format_bytes;
 use overlay_runtime::key_file::{self, KeyError};
@@ -133,9 +135,8 @@ fn check_port(target: &Target, probe: &Probe) -> Finding {
         return Finding::ok(format!("{id} is not running; it will use any free port on {}", probe.host));
     };
     let port_number = address.rsplit(':').next().unwrap_or_default();
-    let hint = format!(
-        "find the program with `ss -ltnp 'sport = :{port_number}'`, or change processes.{id}.port on every host"
-    );
+    let command = shell::find_listener(port_number);
+    let hint = format!("find the program with `{command}`, or change processes.{id}.port on every host");
     match &probe.outcome {
         ProbeOutcome::Responded { status, .. } if status.process_id == *id && is_running => {
             Finding::ok(format!("{id} is running at {address}{pid}"))
@@ -158,6 +159,9 @@ fn check_port(target: &Target, probe: &Probe) -> Finding {
             Ok(()) => Finding::ok(format!("{id}: {address} is free; {id} is not running")),
             Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
                 Finding::problem(format!("{id}: {address} is in use by another program"), hint)
+            }
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+                Finding::problem(format!("{id} cannot listen on {address}: {error}"), FORBIDDEN_PORT_HINT)
             }
             Err(error) => Finding::problem(format!("{id} cannot listen on {address}: {error}"), hint),
         },
@@ -197,8 +201,7 @@ pub fn check_disks(config: &Config) -> Vec<Finding> {
 fn check_disk_of(text: &str, path: &Path) -> Finding {
     let Some(existing_path) = nearest_existing(path) else { return Finding::ok(format!("{text}; disk space unknown")) };
     match disk_space(&existing_path) {
-        Ok(Some(space)) => evaluate_free_space(text, space),
-        Ok(None) => Finding::ok(format!("{text}; disk space unknown on this system")),
+        Ok(space) => evaluate_free_space(text, space),
         Err(error) => Finding::warning(format!("{text}; disk space unknown: {error}"), "check it with `df`"),
     }
 }

@@ -21,6 +21,7 @@ use super::{Import, parser_stopped, spawn_parser};
 use crate::cli::arguments::ImportOptions;
 use crate::cli::error::{CliError, Exit};
 use crate::cli::interrupt::Interrupt;
+use crate::cli::target::ingest_command;
 
 /// Maximum number of skipped files that are listed by name.
 const SKIPPED_FILES_SHOWN: usize = 10;
@@ -218,7 +219,7 @@ impl ParsedDirectory {
         if has_problems {
             let files = plural(skipped.len(), "file");
             let rows = plural(format_count(rejected), "row");
-            eprintln!("{files} skipped, {rows} rejected; run `overlay-ingest {}` for details", directory.display());
+            eprintln!("{files} skipped, {rows} rejected; run `{}` for details", ingest_command(directory, ""));
         }
         has_problems
     }

@@ -74,7 +74,7 @@ fn temp_dir() -> Result<TempDir, CliError> {
     let on_disk = std::env::var_os("TMPDIR").is_none().then(|| create(DISK_TEMP_DIR.into()).ok()).flatten();
     on_disk.map_or_else(|| create(std::env::temp_dir()), Ok).map_err(|error| {
         CliError::with_cause(Exit::FAILED, "cannot create a temporary directory", &error)
-            .hint("set TMPDIR to a writable directory")
+            .hint("set TMPDIR (TMP on Windows) to a writable directory")
     })
 }
 

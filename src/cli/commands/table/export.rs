@@ -14,6 +14,7 @@ use overlay_core::api::response::{Footer, QueryState, UnassignedDays};
 use overlay_core::plural::plural;
 use overlay_core::{TableSchema, observations};
 use overlay_export::delta::DeltaTable;
+use overlay_host::files::portable_name;
 use overlay_ingest::CsvExporter;
 use overlay_output::table::{format_bytes, format_count};
 use overlay_output::{OutputFileFormat, RowOutput, unassigned_days};
@@ -106,7 +107,7 @@ impl CsvFile {
         if fs::read_dir(dir).is_ok_and(|mut files| files.next().is_some()) {
             return Err(Error::NotEmpty(dir.to_owned()));
         }
-        let path = dir.join(format!("{name}.csv"));
+        let path = dir.join(portable_name(&format!("{name}.csv")));
         fs::create_dir_all(dir).map_err(io_error(&path))?;
         let output = RowOutput::open(schema.arrow(), OutputFileFormat::CSV, Some(&path)).map_err(io_error(&path))?;
         Ok(CsvFile { schema: schema.clone(), path, output, bytes: 0 })

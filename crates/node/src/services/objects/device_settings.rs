@@ -6,6 +6,7 @@ use overlay_cluster::devices::{DeviceGrant, HOME_ASSISTANT};
 use overlay_config::{Config, is_loopback, join_host_port};
 use overlay_devices::{Mapping, SITE_TAG};
 use overlay_host::os;
+use overlay_host::shell::Shell;
 use overlay_membership::context::NodeContext;
 
 /// Returns the URL for a device and the `host:port` of a listener, and adds a note for each obstacle. Prefers this
@@ -65,10 +66,11 @@ pub fn settings(grant: &DeviceGrant, mapping: Option<&Mapping>, at: &[String; 2]
              Token         {secret}\n  Organization  home\n  Bucket        home\n"
         );
     }
+    let curl = Shell::current().curl();
     let tags = if grant.site.is_some() { String::new() } else { format!(",{SITE_TAG}=SITE") };
     format!(
         "Write InfluxDB line protocol with the measurement {table}, and this token or password:\n  \
-         curl -H 'Authorization: Token {secret}' {url}/write -d '{table}{tags} pm25=12.5'\n\
+         {curl} -H 'Authorization: Token {secret}' {url}/write -d '{table}{tags} pm25=12.5'\n\
          The fields pm25, pm10, pm1, humidity, temperature (°C), pressure (hPa) and co2 are declared for you.\n"
     )
 }

@@ -34,7 +34,7 @@ use overlay_core::view::not_a_table_message;
 use overlay_frontend::upload::{
     IfExists, ImportOutcome, ImportService, UPLOAD_BYTES_MAX, Upload, UploadBody, too_large,
 };
-use overlay_host::os;
+use overlay_host::files;
 use overlay_import::{
     ErrorKind, ExistingTable, Identity, Input, Note, Options, Prepared, PresetChoice, Report, UNNAMED,
 };
@@ -348,7 +348,7 @@ impl Importer {
     /// Returns the directory for temporary files. A node that is short of space uses the system's, so that it can still
     /// pass uploads on to other nodes.
     fn spool_dir(&self) -> PathBuf {
-        let free_bytes = |dir: &Path| os::disk_space(dir).ok().flatten().map_or(0, |space| space.free);
+        let free_bytes = |dir: &Path| files::disk_space(dir).map_or(0, |space| space.free);
         let state_dir = self.writer.node.membership.state_dir();
         let own_bytes = if state_dir.disk().is_full() { 0 } else { free_bytes(state_dir.path()) };
         let system_dir = std::env::temp_dir();

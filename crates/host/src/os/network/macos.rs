@@ -1,0 +1,9 @@
+//! Sockets on macOS.
+
+use std::net::SocketAddr;
+
+pub use super::unix::*;
+
+pub fn is_connection_from_same_user(_from: SocketAddr, _port: u16) -> bool {
+    false
+}

@@ -1,0 +1,6 @@
+//! The behaviour that Overlay relies on, which every operating system must provide.
+
+mod files;
+mod meters;
+mod network;
+mod processes;
