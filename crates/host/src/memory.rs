@@ -1,18 +1,16 @@
-//! Anonymous shared memory that several processes can map.
-//!
-//! The memory is sealed against resizing, so a reader can never receive SIGBUS. It has no name in the file system, so
-//! it is freed when the last process closes it.
+//! Memory that several processes can map. It is never resized, and a mapping outlives the process that created it.
 
 use std::fs::File;
-use std::io::{self, BufWriter, ErrorKind, Write};
+use std::io::{self, ErrorKind};
+use std::path::PathBuf;
 use std::sync::atomic::AtomicU64;
 
 use bytes::Bytes;
 use memmap2::{MmapOptions, MmapRaw};
 
-use crate::system;
+use crate::system::{Anchor, Backend};
 
-/// The handle by which another process opens the memory. It is valid while the owning process keeps the memory open.
+/// The handle by which another process opens the memory. It is valid while the owner keeps its [`Anchor`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MemoryAddress {
     pub pid: u32,
@@ -22,17 +20,26 @@ pub struct MemoryAddress {
 }
 
 impl MemoryAddress {
-    fn new(file: &File, token: u64) -> MemoryAddress {
-        MemoryAddress { pid: std::process::id(), descriptor: system::descriptor(file), token }
-    }
-
-    fn open(self, is_writable: bool) -> io::Result<File> {
-        system::open_memory(self.pid, self.descriptor, &memory_name(self.token), is_writable)
+    fn new(anchor: &dyn Anchor, token: u64) -> MemoryAddress {
+        MemoryAddress { pid: std::process::id(), descriptor: anchor.descriptor(), token }
     }
 }
 
-fn memory_name(token: u64) -> String {
-    format!("overlay-{token:016x}")
+/// An owner of shared memory, identified by its private directory.
+#[derive(Debug)]
+pub struct MemoryOwner {
+    pub backend: &'static dyn Backend,
+    pub dir: PathBuf,
+}
+
+impl MemoryOwner {
+    fn path(&self, token: u64) -> PathBuf {
+        self.dir.join(format!("overlay-{token:016x}"))
+    }
+
+    fn open(&self, address: MemoryAddress, is_writable: bool) -> io::Result<File> {
+        self.backend.open(&self.path(address.token), address.pid, address.descriptor, is_writable)
+    }
 }
 
 #[expect(clippy::disallowed_methods, reason = "simulations do not use shared memory")]
@@ -43,66 +50,68 @@ pub fn random_u64() -> io::Result<u64> {
 /// Immutable bytes in shared memory.
 #[derive(Debug)]
 pub struct SealedBytes {
-    _file: File,
+    _anchor: Box<dyn Anchor>,
     pub address: MemoryAddress,
     pub bytes: Bytes,
 }
 
 impl SealedBytes {
     /// Copies the concatenation of `parts` into new shared memory and seals it.
-    pub fn create<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> io::Result<SealedBytes> {
+    pub fn create(owner: &MemoryOwner, parts: &[&[u8]]) -> io::Result<SealedBytes> {
         let token = random_u64()?;
-        let mut writer = BufWriter::new(system::create_memory(&memory_name(token))?);
-        parts.into_iter().try_for_each(|part| writer.write_all(part))?;
-        let file = writer.into_inner()?;
-        system::seal(&file, false)?;
-        Ok(SealedBytes { address: MemoryAddress::new(&file, token), bytes: map_sealed(&file)?, _file: file })
+        let (file, anchor) = owner.backend.create(&owner.path(token), parts, false)?;
+        Ok(SealedBytes { address: MemoryAddress::new(&*anchor, token), bytes: map_sealed(&file)?, _anchor: anchor })
     }
 
     /// Maps sealed memory of any process without copying. The mapping remains valid after that process closes the
     /// memory or exits.
-    pub fn open(address: MemoryAddress) -> io::Result<Bytes> {
-        map_sealed(&address.open(false)?)
+    pub fn open(owner: &MemoryOwner, address: MemoryAddress) -> io::Result<Bytes> {
+        map_sealed(&owner.open(address, false)?)
     }
 }
 
 fn map_sealed(sealed: &File) -> io::Result<Bytes> {
-    // SAFETY: both callers ensure that the file is sealed against writing and shrinking.
+    // SAFETY: the file never changes after `Backend::create`. Linux seals it. Elsewhere, it is a read-only file in a
+    // private directory.
     unsafe { MmapOptions::new().populate().map_copy_read_only(sealed) }.map(Bytes::from_owner)
 }
 
 /// An array of 64-bit atomics in shared memory, writable by every process that maps it.
 #[derive(Debug)]
 pub struct SharedWords {
-    pub file: File,
-    token: u64,
+    file: File,
     map: MmapRaw,
+    pub address: MemoryAddress,
+    /// `None` if `address` belongs to another owner.
+    _anchor: Option<Box<dyn Anchor>>,
 }
 
 impl SharedWords {
     /// Creates `count` words, initialized to zero.
-    pub fn create(count: usize) -> io::Result<SharedWords> {
+    pub fn create(owner: &MemoryOwner, count: usize) -> io::Result<SharedWords> {
         let token = random_u64()?;
-        let file = system::create_memory(&memory_name(token))?;
-        file.set_len((count * size_of::<u64>()) as u64)?;
-        system::seal(&file, true)?;
-        Ok(SharedWords { map: MmapRaw::map_raw(&file)?, file, token })
+        let zeros = vec![0; count * size_of::<u64>()];
+        let (file, anchor) = owner.backend.create(&owner.path(token), &[&zeros], true)?;
+        let address = MemoryAddress::new(&*anchor, token);
+        Ok(SharedWords { map: MmapRaw::map_raw(&file)?, file, address, _anchor: Some(anchor) })
     }
 
     /// Maps the words of another process. Fails with `InvalidData` unless there are exactly `count`.
-    pub fn open(address: MemoryAddress, count: usize) -> io::Result<SharedWords> {
-        let file = address.open(true)?;
-        let shared = SharedWords { map: MmapRaw::map_raw(&file)?, file, token: address.token };
+    pub fn open(owner: &MemoryOwner, address: MemoryAddress, count: usize) -> io::Result<SharedWords> {
+        let file = owner.open(address, true)?;
+        let shared = SharedWords { map: MmapRaw::map_raw(&file)?, file, address, _anchor: None };
         if shared.words().len() == count { Ok(shared) } else { Err(ErrorKind::InvalidData.into()) }
     }
 
-    /// Returns the address at which other processes can open this process's handle.
-    pub fn address(&self) -> MemoryAddress {
-        MemoryAddress::new(&self.file, self.token)
+    /// Gives words that were opened from `owner` an address of `new_owner`, which stays valid after `owner` exits.
+    pub fn link(self, owner: &MemoryOwner, new_owner: &MemoryOwner) -> io::Result<SharedWords> {
+        let token = self.address.token;
+        let anchor = owner.backend.link(&self.file, &owner.path(token), &new_owner.path(token))?;
+        Ok(SharedWords { address: MemoryAddress::new(&*anchor, token), _anchor: Some(anchor), ..self })
     }
 
     pub fn words(&self) -> &[AtomicU64] {
-        // SAFETY: the mapping is page-aligned, lives as long as `self`, and is sealed against shrinking. Every bit
+        // SAFETY: the mapping is page-aligned, lives as long as `self`, and its file is never resized. Every bit
         // pattern is a valid `u64`, and all processes access the words only atomically.
         unsafe { std::slice::from_raw_parts(self.map.as_mut_ptr().cast(), self.map.len() / size_of::<u64>()) }
     }

@@ -1,5 +1,7 @@
 //! `overlay cluster host-cache`: shows or clears the cache that this host's processes share. It contacts no node.
 
+use std::io::ErrorKind;
+
 use overlay_host::{CacheReport, EntryKind};
 use overlay_node::query::host_cache;
 use overlay_output::table::{TextTable, format_bytes, format_count};
@@ -17,7 +19,11 @@ const TABLE_ROWS_MAX: usize = 20;
 pub fn run(global_args: &GlobalArgs, command: Option<HostCacheCommand>, as_json: bool) -> Result<Exit, CliError> {
     let target = Target::read(global_args, &OverrideArgs::default())?;
     let cache = host_cache::open(&target.config).map_err(|error| {
-        CliError::with_cause(Exit::UNREACHABLE, "no host cache is available on this host", &error)
+        let failure = CliError::with_cause(Exit::UNREACHABLE, "no host cache is available on this host", &error);
+        if error.kind() == ErrorKind::Unsupported {
+            return failure;
+        }
+        failure
             .hint("enable it with `overlay up --host-cache 256MiB`, or set host_cache.bytes_max in the configuration")
     })?;
     match command {

@@ -1,13 +1,11 @@
 //! The cache's index: a shared memory segment with counters and the slots that locate entries. It is the only memory
 //! that all processes modify.
 //!
-//! Every writer keeps the segment open and creates an empty marker file named `cache1-NAME.PID.DESCRIPTOR.TOKEN` in the
-//! host directory. The segment can therefore be found while any writer is running, and is freed when the last one
-//! exits.
+//! Every writer links the segment and stores its address in the writer's directory. The segment can therefore be found
+//! while any writer is running. It is never reused after that, so no expiry time survives a restart of the host.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io::{self, ErrorKind};
-use std::path::PathBuf;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -15,12 +13,12 @@ use std::time::Duration;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::EntryKind;
-use crate::HostDirectory;
-use crate::memory::{MemoryAddress, SharedWords};
+use super::registry::Registry;
+use crate::memory::{MemoryAddress, MemoryOwner, SharedWords};
 use crate::slots::{Record, SLOT_WORDS, Slot, Slots};
 
-/// The prefix of marker files. The digit is the version of the segment layout.
-const MARKER_PREFIX: &str = "cache1-";
+/// The file in a writer's directory that contains the segment's address as `PID DESCRIPTOR TOKEN`.
+const ADDRESS_FILE: &str = "index-address";
 /// The number of slots. A lookup scans all of them (32 KiB).
 pub const SLOT_COUNT: usize = 512;
 /// The size of the header in words: the [`Counter`]s, the size limit, and four words for the data version.
@@ -28,11 +26,6 @@ pub const HEADER_WORDS: usize = 16;
 const BYTES_MAX_INDEX: usize = 7;
 const VERSION_INDEX: usize = 8;
 const SEGMENT_WORDS: usize = HEADER_WORDS + SLOT_COUNT * SLOT_WORDS;
-
-/// Writers take a file lock on startup, so that two of them do not create separate segments. After 500 attempts (one
-/// second), a writer continues without the lock, because a duplicate segment only reduces the hit rate.
-const LOCK_ATTEMPTS: usize = 500;
-const LOCK_RETRY_DELAY: Duration = Duration::from_millis(2);
 
 #[derive(Debug, Clone, Copy)]
 pub enum Counter {
@@ -89,36 +82,25 @@ fn checksum<const N: usize>(words: [u64; N]) -> u64 {
 pub struct IndexSegment(pub SharedWords);
 
 impl IndexSegment {
-    /// Opens the segment through the marker of any running writer.
-    pub fn find(dir: &HostDirectory, name: &str) -> io::Result<IndexSegment> {
-        let mut matching = markers(dir)?.filter(|marker| marker.name == name);
-        let words = matching.find_map(|marker| SharedWords::open(marker.address, SEGMENT_WORDS).ok());
+    /// Opens the segment through any running writer.
+    pub fn find(registry: &Registry) -> io::Result<IndexSegment> {
+        let words = registry.running()?.find_map(|writer| open_words(&writer));
         words.map(IndexSegment).ok_or_else(|| {
             io::Error::new(ErrorKind::NotFound, "no running process that holds the host cache is visible")
         })
     }
 
-    /// Opens or creates the segment, and creates this process's marker file. Returns the segment and the marker's path.
-    /// Also removes the markers of exited processes.
-    pub fn join(dir: &HostDirectory, name: &str, bytes_max: u64) -> io::Result<(IndexSegment, PathBuf)> {
-        let lock_file = File::open(dir.path())?;
-        for _ in (0..LOCK_ATTEMPTS).take_while(|_| lock_file.try_lock().is_err()) {
-            std::thread::sleep(LOCK_RETRY_DELAY);
-        }
-        for marker in markers(dir)? {
-            if SharedWords::open(marker.address, SEGMENT_WORDS).is_err_and(|error| error.kind() == ErrorKind::NotFound)
-            {
-                // Ignore errors, because stale markers are skipped.
-                let _ = fs::remove_file(marker.path);
-            }
-        }
-        let segment =
-            IndexSegment::find(dir, name).or_else(|_| SharedWords::create(SEGMENT_WORDS).map(IndexSegment))?;
+    /// Opens or creates the segment, and makes it available through `new_writer`.
+    pub fn join(registry: &Registry, new_writer: &MemoryOwner, bytes_max: u64) -> io::Result<IndexSegment> {
+        let existing = registry.running()?.find_map(|writer| open_words(&writer)?.link(&writer, new_writer).ok());
+        let segment = match existing {
+            Some(words) => IndexSegment(words),
+            None => IndexSegment(SharedWords::create(new_writer, SEGMENT_WORDS)?),
+        };
         segment.word(BYTES_MAX_INDEX).store(bytes_max, Relaxed);
-        let MemoryAddress { pid, descriptor, token } = segment.0.address();
-        let marker = dir.path().join(format!("{MARKER_PREFIX}{name}.{pid}.{descriptor}.{token}"));
-        File::create(&marker)?;
-        Ok((segment, marker))
+        let MemoryAddress { pid, descriptor, token } = segment.0.address;
+        fs::write(new_writer.dir.join(ADDRESS_FILE), format!("{pid} {descriptor} {token}"))?;
+        Ok(segment)
     }
 
     fn word(&self, index: usize) -> &AtomicU64 {
@@ -182,20 +164,12 @@ impl IndexSegment {
     }
 }
 
-/// A marker file, which advertises where a writer has the segment open.
-struct Marker {
-    path: PathBuf,
-    name: String,
-    address: MemoryAddress,
-}
-
-fn markers(dir: &HostDirectory) -> io::Result<impl Iterator<Item = Marker>> {
-    Ok(fs::read_dir(dir.path())?.flatten().filter_map(|file| {
-        let file_name = file.file_name();
-        let parts: Vec<&str> = file_name.to_str()?.strip_prefix(MARKER_PREFIX)?.rsplitn(4, '.').collect();
-        let [token, descriptor, pid, name] = parts[..] else { return None };
-        let address =
-            MemoryAddress { pid: pid.parse().ok()?, descriptor: descriptor.parse().ok()?, token: token.parse().ok()? };
-        Some(Marker { path: file.path(), name: name.to_owned(), address })
-    }))
+/// Maps a writer's segment. Returns `None` if the writer is starting, exiting or in another container.
+fn open_words(writer: &MemoryOwner) -> Option<SharedWords> {
+    let text = fs::read_to_string(writer.dir.join(ADDRESS_FILE)).ok()?;
+    let parts: Vec<&str> = text.split(' ').collect();
+    let [pid, descriptor, token] = parts[..] else { return None };
+    let address =
+        MemoryAddress { pid: pid.parse().ok()?, descriptor: descriptor.parse().ok()?, token: token.parse().ok()? };
+    SharedWords::open(writer, address, SEGMENT_WORDS).ok()
 }

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
 use super::CacheKey;
-use crate::memory::SealedBytes;
+use crate::memory::{MemoryOwner, SealedBytes};
 
 const MAGIC: u64 = u64::from_le_bytes(*b"ovcache\x01");
 const HEADER_BYTES: usize = 64;
@@ -40,6 +40,7 @@ impl Entry {
     }
 
     pub fn write(
+        owner: &MemoryOwner,
         key: &CacheKey,
         generation: u32,
         expires_at: Duration,
@@ -50,7 +51,9 @@ impl Entry {
         let parts = [header_words.as_flattened(), &key.digest].into_iter().chain(content.iter().map(|part| &part[..]));
         let mut checksum = Xxh3::new();
         parts.clone().for_each(|part| checksum.update(part));
-        let sealed = SealedBytes::create(parts.chain([&checksum.digest().to_le_bytes()[..]]))?;
+        let checksum = checksum.digest().to_le_bytes();
+        let parts: Vec<&[u8]> = parts.chain([&checksum[..]]).collect();
+        let sealed = SealedBytes::create(owner, &parts)?;
         let content = sealed.bytes.slice(HEADER_BYTES..HEADER_BYTES + total_length(content));
         Ok((Entry { digest: key.digest, expires_at, content }, sealed))
     }

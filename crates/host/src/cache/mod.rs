@@ -1,7 +1,7 @@
 //! A key-value cache in memory that all processes of a host share.
 //!
-//! Each `entry` is a sealed memory file that its writer keeps open. The entry disappears when the writer closes it or
-//! exits, but existing readers keep their mapping.
+//! Each `entry` is immutable shared memory that belongs to its writer. The entry disappears when the writer releases it
+//! or exits, but existing readers keep their mapping. The `registry` tracks which writers are running.
 //!
 //! The `directory` is a shared index that locates entries. It is not trusted: each sealed entry contains its full key,
 //! its expiry time and a checksum, so a corrupt index can cause only a miss.
@@ -10,7 +10,8 @@
 
 mod directory;
 mod entry;
-#[cfg(all(test, target_os = "linux"))]
+mod registry;
+#[cfg(all(test, unix))]
 mod tests;
 mod writer;
 
@@ -25,6 +26,8 @@ use crate::slots::{Phase, Slot};
 use crate::system::uptime;
 use directory::{Counter, IndexSegment, SlotMetadata};
 use entry::Entry;
+use registry::Registry;
+pub use registry::remove_leftovers;
 pub use writer::{CacheLimits, CacheWriter};
 
 /// The type of data in an entry: the result of a query or of a scan.
@@ -87,6 +90,7 @@ pub struct EntryReport {
 #[derive(Debug)]
 pub struct CacheReader {
     segment: IndexSegment,
+    registry: Registry,
 }
 
 impl CacheReader {
@@ -96,7 +100,8 @@ impl CacheReader {
     /// Returns `NotFound` if no writer is running or if the writers' file descriptors are not visible, for example from
     /// another container.
     pub fn open(dir: &HostDirectory, name: &str) -> io::Result<CacheReader> {
-        IndexSegment::find(dir, name).map(|segment| CacheReader { segment })
+        let registry = Registry::new(dir.clone(), name);
+        Ok(CacheReader { segment: IndexSegment::find(&registry)?, registry })
     }
 
     /// Returns the content stored under `key`, without copying and aligned to 64 bytes. Any error counts as a miss.
@@ -118,7 +123,8 @@ impl CacheReader {
 
     fn map_entry(&self, slot: Slot, metadata: &SlotMetadata) -> Option<Entry> {
         // Opening fails if the writer has just released the entry.
-        let entry = Entry::parse(&SealedBytes::open(metadata.address).ok()?, slot.generation);
+        let bytes = SealedBytes::open(&self.registry.owner(slot.writer), metadata.address).ok()?;
+        let entry = Entry::parse(&bytes, slot.generation);
         if entry.is_none() {
             self.segment.discard_corrupt(slot);
         }

@@ -4,24 +4,24 @@
 //! advance, leaving space for one more entry of the maximum size.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
 use std::time::Duration;
 use std::{fs, io};
 
 use bytes::Bytes;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 
 use super::directory::{Counter, IndexSegment, SLOT_COUNT, SlotMetadata};
 use super::entry::Entry;
+use super::registry::{Registration, Registry, remove_leftovers};
 use super::{CacheKey, CacheReader};
 use crate::HostDirectory;
-use crate::memory::{SealedBytes, random_u64};
-use crate::slots::{Phase, Slot, WRITER_ID_LIMIT};
-use crate::system::{is_byte_locked, lock_byte, uptime};
+use crate::memory::{MemoryOwner, SealedBytes};
+use crate::slots::{Phase, Slot};
+use crate::system::uptime;
 
 /// One eighth of the cache's bytes and slots is kept free. An entry may be at most as large as this headroom.
 const HEADROOM_DIVISOR: u64 = 8;
-/// The maximum number of entries per writer. Each uses a file descriptor, and a process may be limited to 1,024.
+/// The maximum number of entries per writer. On Linux, each uses a descriptor, and a process may be limited to 1,024.
 const OWN_ENTRIES_MAX: usize = 128;
 
 /// The size and age limits of a cache.
@@ -38,14 +38,12 @@ pub struct CacheLimits {
 pub struct CacheWriter {
     reader: CacheReader,
     limits: CacheLimits,
-    /// The writer's id. The writer locks the byte at this offset of the index segment, so that other processes can test
-    /// whether it is alive.
-    id: u32,
+    registration: Registration,
+    owner: MemoryOwner,
     /// This writer's entries by slot index. The value is `None` while the entry is being written.
     own_entries: Mutex<BTreeMap<usize, Option<OwnEntry>>>,
-    marker_path: PathBuf,
-    /// Kept open because `marker_path` goes through this directory's descriptor.
-    _dir: HostDirectory,
+    /// Locked for reading during each insert, because other writers free this one's slots once it has left.
+    has_left: RwLock<bool>,
 }
 
 #[derive(Debug)]
@@ -58,17 +56,24 @@ struct OwnEntry {
 impl CacheWriter {
     /// Joins the cache called `name`, creating it if necessary. May block for up to one second.
     pub fn join(dir: HostDirectory, name: &str, limits: CacheLimits) -> io::Result<CacheWriter> {
-        let (segment, marker_path) = IndexSegment::join(&dir, name, limits.bytes_max)?;
-        let id = random_u64()? as u32 % WRITER_ID_LIMIT;
-        lock_byte(&segment.0.file, id)?;
+        let registry = Registry::new(dir, name);
+        let _lock = registry.lock_for_startup()?;
+        remove_leftovers(&registry.dir);
+        let registration = registry.register()?;
+        let owner = registry.owner(registration.id);
+        let segment = IndexSegment::join(&registry, &owner, limits.bytes_max)?;
         Ok(CacheWriter {
-            reader: CacheReader { segment },
+            reader: CacheReader { segment, registry },
             limits,
-            id,
+            registration,
+            owner,
             own_entries: Mutex::default(),
-            marker_path,
-            _dir: dir,
+            has_left: RwLock::new(false),
         })
+    }
+
+    fn id(&self) -> u32 {
+        self.registration.id
     }
 
     /// Returns a reader for the same cache.
@@ -83,7 +88,7 @@ impl CacheWriter {
 
     /// Looks up `key` like [`CacheReader::get`], but skips mapping and validation for this writer's own entries.
     pub fn get(&self, key: &CacheKey) -> Option<Bytes> {
-        self.reader.get_with(key, |slot, metadata| match slot.writer == self.id {
+        self.reader.get_with(key, |slot, metadata| match slot.writer == self.id() {
             true => self.own_entries.lock().get(&slot.index)?.as_ref().map(|own_entry| own_entry.entry.clone()),
             false => self.reader.map_entry(slot, metadata),
         })
@@ -93,10 +98,11 @@ impl CacheWriter {
     /// the cache now contains the key.
     ///
     /// # Errors
-    /// Fails if the system is out of memory or file descriptors. The caller can safely continue without caching.
+    /// Fails if the system is out of memory, disk space or file descriptors. The caller can continue without caching.
     pub fn insert(&self, key: &CacheKey, content: &[Bytes]) -> io::Result<bool> {
         let bytes = Entry::bytes_for(content);
-        if bytes > self.entry_bytes_max() {
+        let has_left = self.has_left.read();
+        if *has_left || bytes > self.entry_bytes_max() {
             return Ok(false);
         }
         if self.reader.segment.ready_slots().any(|(_, metadata)| metadata.tag == key.tag()) {
@@ -112,14 +118,15 @@ impl CacheWriter {
 
     fn claim(&self, bytes: u64) -> Option<Slot> {
         let mut own_entries = self.own_entries.lock();
-        let claimed = self.reader.segment.slots().claim(self.id, bytes, self.limits.bytes_max)?;
+        let claimed = self.reader.segment.slots().claim(self.id(), bytes, self.limits.bytes_max)?;
         own_entries.insert(claimed.index, None);
         Some(claimed)
     }
 
     fn fill(&self, claimed_slot: Slot, key: &CacheKey, content: &[Bytes]) -> io::Result<bool> {
         let created_at = uptime();
-        let write_result = Entry::write(key, claimed_slot.generation, created_at + self.limits.ttl, content);
+        let write_result =
+            Entry::write(&self.owner, key, claimed_slot.generation, created_at + self.limits.ttl, content);
         let mut own_entries = self.own_entries.lock();
         own_entries.remove(&claimed_slot.index);
         let (entry, memory) = write_result?;
@@ -135,7 +142,9 @@ impl CacheWriter {
     fn evict_for_insert(&self, incoming_bytes: u64) {
         let count_max = SLOT_COUNT - SLOT_COUNT / HEADROOM_DIVISOR as usize;
         let bytes_max = self.limits.bytes_max - self.entry_bytes_max() - incoming_bytes;
-        self.evict_down_to(OWN_ENTRIES_MAX - 1, bytes_max, |slot| slot.phase == Phase::Ready && slot.writer == self.id);
+        self.evict_down_to(OWN_ENTRIES_MAX - 1, bytes_max, |slot| {
+            slot.phase == Phase::Ready && slot.writer == self.id()
+        });
         self.evict_down_to(count_max, bytes_max, |slot| slot.phase == Phase::Ready);
     }
 
@@ -165,8 +174,9 @@ impl CacheWriter {
         own_entries.retain(|index, own| {
             own.as_ref().is_none_or(|own| slots.at(*index) == own.slot && now < own.entry.expires_at)
         });
-        let is_orphaned =
-            |slot: &Slot| slot.phase != Phase::Free && slot.writer == self.id && !own_entries.contains_key(&slot.index);
+        let is_orphaned = |slot: &Slot| {
+            slot.phase != Phase::Free && slot.writer == self.id() && !own_entries.contains_key(&slot.index)
+        };
         slots.iter().filter(is_orphaned).for_each(|slot| slots.free(slot));
     }
 
@@ -174,11 +184,10 @@ impl CacheWriter {
     /// second.
     pub fn sweep(&self) {
         self.release_stale();
-        let segment = &self.reader.segment;
         let slots = self.reader.segment.slots();
-        let mut live_writers = BTreeSet::from([self.id]);
+        let mut live_writers = BTreeSet::from([self.id()]);
         for slot in slots.iter().filter(|slot| slot.phase != Phase::Free) {
-            if live_writers.contains(&slot.writer) || is_byte_locked(&segment.0.file, slot.writer) {
+            if live_writers.contains(&slot.writer) || !self.reader.registry.reap(slot.writer) {
                 live_writers.insert(slot.writer);
             } else {
                 slots.free(slot);
@@ -195,15 +204,18 @@ impl CacheWriter {
         }
     }
 
-    /// Removes this writer's marker file. Call this before the process exits.
-    pub fn remove_marker(&self) {
-        // If this fails, the next writer that starts removes the marker.
-        let _ = fs::remove_file(&self.marker_path);
+    /// Waits for running inserts, rejects later ones, and removes the files of this writer and of killed ones. Call
+    /// this before the process exits.
+    pub fn leave(&self) {
+        *self.has_left.write() = true;
+        // If this fails, the next writer that starts removes the directory.
+        let _ = fs::remove_dir_all(&self.owner.dir);
+        remove_leftovers(&self.reader.registry.dir);
     }
 }
 
 impl Drop for CacheWriter {
     fn drop(&mut self) {
-        self.remove_marker();
+        self.leave();
     }
 }

@@ -77,13 +77,28 @@ impl Drop for FlightGuard {
 impl HostCache {
     /// Attaches to the cache. Returns `None` if it is disabled or unavailable, which does not affect results.
     pub fn join(config: &Config) -> Option<Arc<HostCache>> {
-        let bytes_max = Some(bytes_max(config)).filter(|bytes| *bytes > 0)?;
+        let bytes_max = bytes_max(config);
+        if bytes_max == 0 {
+            // An earlier run may have used the cache.
+            if let Ok(dir) = HostDirectory::open(&config.state_dir) {
+                overlay_host::cache::remove_leftovers(&dir);
+            }
+            return None;
+        }
         let limits = CacheLimits { bytes_max, ttl: Duration::from_millis(config.host_cache.ttl_ms) };
         let join_result = HostDirectory::create(&config.state_dir)
             .and_then(|dir| CacheWriter::join(dir, &cache_name(config), limits));
-        let writer = join_result
-            .inspect_err(|error| tracing::warn!(%error, "cannot open the host cache; continuing without it"))
-            .ok()?;
+        let writer = match join_result {
+            Ok(writer) => writer,
+            Err(error) if error.kind() == io::ErrorKind::Unsupported => {
+                tracing::info!(%error, "host_cache has no effect on this system");
+                return None;
+            }
+            Err(error) => {
+                tracing::warn!(%error, "cannot open the host cache; continuing without it");
+                return None;
+            }
+        };
         let recording_budget = Arc::new(Semaphore::new(writer.entry_bytes_max() as usize * INSERTS_MAX));
         let insert_permits = Arc::new(Semaphore::new(INSERTS_MAX));
         Some(Arc::new(HostCache {

@@ -18,7 +18,7 @@ pub fn check_host_sharing(config: &Config, local_nodes: &[NodeId], probes: &[Pro
     };
     match HostDirectory::open(&config.state_dir) {
         Err(error) if error.kind() == ErrorKind::Unsupported => {
-            let text = "links use TCP and there is no host cache: Unix socket links and the cache require Linux";
+            let text = format!("links use TCP and there is no host cache: {error}");
             return vec![Finding::ok(text)];
         }
         Err(error) if error.kind() != ErrorKind::NotFound => {

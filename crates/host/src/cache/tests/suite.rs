@@ -1,30 +1,41 @@
 //! Tests writers and readers in multiple threads and processes. The content of an entry is derived from its key, so
 //! every hit can be verified.
 
-use std::fs::{self, File, Permissions};
-use std::io::{BufRead, BufReader, Write};
+use std::fs::{self, Metadata, Permissions};
+use std::io::{BufRead, BufReader};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::sync::atomic::Ordering::Relaxed;
 
 use fastrand::Rng;
 use tempfile::tempdir;
 
-use super::directory::HEADER_WORDS;
-use super::*;
+use super::BACKEND;
+use crate::cache::directory::HEADER_WORDS;
+use crate::cache::*;
+use crate::memory::MemoryOwner;
 use crate::slots::SLOT_WORDS;
 
-const LIMITS: CacheLimits = CacheLimits { bytes_max: 512 << 10, ttl: Duration::from_secs(3600) };
+pub const LIMITS: CacheLimits = CacheLimits { bytes_max: 512 << 10, ttl: Duration::from_secs(3600) };
 /// The number of distinct keys, about three times as many as fit in the cache.
 const KEY_COUNT: u64 = 200;
+const STATE_DIR_VARIABLE: &str = "OVERLAY_KILLED_WRITER_IN";
 
-fn writer(state_dir: &Path, limits: CacheLimits) -> CacheWriter {
-    CacheWriter::join(HostDirectory::create(state_dir).unwrap(), "test", limits).unwrap()
+pub fn writer(state_dir: &Path, limits: CacheLimits) -> CacheWriter {
+    HostDirectory::create(state_dir).unwrap();
+    CacheWriter::join(HostDirectory::open_with(state_dir, BACKEND).unwrap(), "test", limits).unwrap()
 }
 
 fn reader(state_dir: &Path) -> io::Result<CacheReader> {
-    CacheReader::open(&HostDirectory::open(state_dir)?, "test")
+    CacheReader::open(&HostDirectory::open_with(state_dir, BACKEND)?, "test")
+}
+
+/// Lists the files in the directories of all writers.
+pub fn stored_files(state_dir: &Path) -> Vec<Metadata> {
+    let writers = fs::read_dir(state_dir.join("host")).unwrap();
+    let files = writers.flat_map(|writer| fs::read_dir(writer.unwrap().path()).unwrap());
+    files.map(|file| file.unwrap().metadata().unwrap()).collect()
 }
 
 fn key(number: u64) -> CacheKey {
@@ -35,7 +46,7 @@ fn content(number: u64) -> Bytes {
     number.to_le_bytes().repeat(1 + number as usize * 37 % 1_500).into()
 }
 
-fn insert(writer: &CacheWriter, number: u64) -> bool {
+pub fn insert(writer: &CacheWriter, number: u64) -> bool {
     writer.insert(&key(number), &[content(number).slice(..3), content(number).slice(3..)]).unwrap()
 }
 
@@ -44,7 +55,7 @@ fn is_valid_hit(lookup_result: Option<Bytes>, number: u64) -> bool {
     lookup_result.inspect(|actual| assert!(*actual == content(number), "wrong content for key {number}")).is_some()
 }
 
-fn is_cached(reader: &CacheReader, number: u64) -> bool {
+pub fn is_cached(reader: &CacheReader, number: u64) -> bool {
     is_valid_hit(reader.get(&key(number)), number)
 }
 
@@ -179,7 +190,9 @@ fn flipped_slot_bit_causes_miss_and_recovers() {
 
 #[test]
 fn detects_every_flipped_bit_in_an_entry() {
-    let (_, sealed) = Entry::write(&key(1), 5, LIMITS.ttl, &[content(1)]).unwrap();
+    let dir = tempdir().unwrap();
+    let owner = MemoryOwner { backend: BACKEND, dir: dir.path().to_owned() };
+    let (_, sealed) = Entry::write(&owner, &key(1), 5, LIMITS.ttl, &[content(1)]).unwrap();
     assert!(Entry::parse(&sealed.bytes, 5).is_some() && Entry::parse(&sealed.bytes, 6).is_none());
     for bit in 0..sealed.bytes.len() * 8 {
         let mut corrupt = sealed.bytes.to_vec();
@@ -191,22 +204,43 @@ fn detects_every_flipped_bit_in_an_entry() {
 }
 
 #[test]
-fn sealed_memory_cannot_be_truncated() {
+fn writer_that_has_left_stores_nothing() {
     let state = tempdir().unwrap();
     let writer = writer(state.path(), LIMITS);
-    insert(&writer, 1);
-    let (_, metadata) = writer.reader().segment.ready_slots().next().unwrap();
-    let mut entry = File::options().write(true).open(format!("/proc/self/fd/{}", metadata.address.descriptor)).unwrap();
-    assert!(entry.set_len(0).is_err() && entry.write(b"x").is_err());
-    assert!(writer.reader().segment.0.file.set_len(0).is_err());
-    assert!(is_cached(writer.reader(), 1));
+    assert!(insert(&writer, 1));
+    writer.leave();
+    assert!(!insert(&writer, 2) && stored_files(state.path()).is_empty());
+}
+
+/// Starts a process that inserts entries until it is killed.
+fn spawn_writer(state_dir: &Path) -> Child {
+    let (_crate, module) = module_path!().split_once("::").unwrap();
+    let mut command = Command::new(std::env::current_exe().unwrap());
+    command.args([&format!("{module}::writers_that_are_killed"), "--nocapture"]).env(STATE_DIR_VARIABLE, state_dir);
+    let mut child = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
+    assert_eq!(BufReader::new(child.stderr.take().unwrap()).lines().next().unwrap().unwrap(), "writing");
+    child
+}
+
+#[test]
+fn leftovers_of_the_last_writer_are_never_read_and_are_removed_by_another_cache() {
+    let state = tempdir().unwrap();
+    let mut child = spawn_writer(state.path());
+    let dir = HostDirectory::open_with(state.path(), BACKEND).unwrap();
+    remove_leftovers(&dir);
+    eventually(|| !reader(state.path()).unwrap().report().entries.is_empty());
+    child.kill().unwrap();
+    child.wait().unwrap();
+    assert_eq!(reader(state.path()).unwrap_err().kind(), io::ErrorKind::NotFound);
+    assert!(!stored_files(state.path()).is_empty());
+    let _writer = CacheWriter::join(dir, "other", LIMITS).unwrap();
+    assert_eq!(fs::read_dir(state.path().join("host")).unwrap().count(), 1);
 }
 
 /// Repeatedly kills a writer process. The child process is this test executable, which runs this same test and acts as
 /// the writer when `STATE_DIR_VARIABLE` is set.
 #[test]
 fn writers_that_are_killed_leak_no_entries() {
-    const STATE_DIR_VARIABLE: &str = "OVERLAY_KILLED_WRITER_IN";
     let limits = CacheLimits { bytes_max: 64 << 20, ..LIMITS };
     if let Some(state) = std::env::var_os(STATE_DIR_VARIABLE) {
         // The child's entries expire almost immediately, so it is constantly writing or releasing them.
@@ -220,17 +254,16 @@ fn writers_that_are_killed_leak_no_entries() {
     let survivor = writer(state.path(), limits);
     assert!((0..20).all(|number| insert(&survivor, number)));
     let bytes_before = survivor.reader().report().bytes;
+    let files_before = stored_files(state.path()).len();
     let mut children_with_entries = 0;
     for _ in 0..200 {
-        let mut command = Command::new(std::env::current_exe().unwrap());
-        command.args(["writers_that_are_killed", "--nocapture"]).env(STATE_DIR_VARIABLE, state.path());
-        let mut child = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
-        assert_eq!(BufReader::new(child.stderr.take().unwrap()).lines().next().unwrap().unwrap(), "writing");
+        let mut child = spawn_writer(state.path());
         (0..random.usize(..200)).for_each(|_| _ = is_cached(survivor.reader(), random.u64(..KEY_COUNT)));
         child.kill().unwrap();
         assert_eq!(child.wait().unwrap().code(), None, "the child must not fail before it is killed");
         children_with_entries += usize::from(survivor.reader().report().bytes > bytes_before);
         survivor.sweep();
+        assert!(stored_files(state.path()).len() <= files_before + 2, "only an index and its address may remain");
         assert_eq!(survivor.reader().report().bytes, bytes_before);
         assert!((0..20).all(|number| is_cached(survivor.reader(), number)));
     }
