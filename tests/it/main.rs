@@ -6,13 +6,10 @@
 mod architecture;
 mod engine;
 mod frontend;
-#[cfg(unix)]
 mod malformed;
 mod membership;
-#[cfg(unix)]
 mod processes;
 mod queries;
-#[cfg(unix)]
 mod real_data;
 mod sql;
 mod sql_fuzz;

@@ -305,8 +305,9 @@ fn identify_date_matches_parse_date() {
     let tree = Tree::generated(2, 8);
     tree.write("20200811/20200811-22.csv", b"\x1f\x8b not text");
     tree.write("20200812/20200812-01.csv", "");
+    // Creating a symbolic link needs a privilege on Windows.
     #[cfg(unix)]
-    std::os::unix::fs::symlink("/etc/hostname", tree.root().join("data/20200812/20200812-03.csv")).unwrap();
+    std::os::unix::fs::symlink("/etc/hosts", tree.root().join("data/20200812/20200812-03.csv")).unwrap();
     for name in ["set", "other"] {
         let dataset = tree.dataset().with_name(name);
         for day in dataset.dates(DateRange::ALL) {

@@ -80,7 +80,7 @@ fn crash_leaves_old_or_new_cache() {
         });
         let final_run = tree.run();
         assert!(!final_run.committed && new_manifests.iter().all(|manifest| *manifest == final_run.manifest));
-        assert!(!tree.cache_files().iter().any(|name| name.contains(".tmp")), "{:?}", tree.cache_files());
+        assert!(!tree.cache_files().iter().any(|name| name.starts_with('.')), "{:?}", tree.cache_files());
     }
     println!("{crash_points} crash points");
     assert!(crash_points > 30, "{crash_points}");

@@ -234,6 +234,7 @@ fn reports_ignored_and_rejected_files() {
     assert!(!second_run.committed && second_run.manifest.has_rejects());
 }
 
+/// Creating a symbolic link needs a privilege on Windows.
 #[cfg(unix)]
 #[test]
 fn follows_symlinks_only_within_dataset() {

@@ -130,6 +130,7 @@ fn needs_key(permission: Permission) -> bool {
 }
 
 #[tokio::test]
+#[cfg_attr(windows, ignore = "needs Unix sockets")]
 async fn state_changing_calls_need_the_key_on_loopback_and_unix_sockets() {
     let cluster = start(TestTopology::Embedded).await;
     let address = cluster.node("A").address().to_owned();
@@ -310,6 +311,7 @@ async fn issue_token(cluster: &Cluster, id: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(windows, ignore = "needs a resolver that accepts 127.1")]
 async fn revocation_key_rotation_and_leader_change_invalidate_tokens() {
     let mut cluster = start_exposed().await;
     let a = cluster.node("A").address().to_owned();
@@ -344,6 +346,7 @@ async fn revocation_key_rotation_and_leader_change_invalidate_tokens() {
 
 /// A paused Leader never sees that it was replaced.
 #[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(windows, ignore = "needs a resolver that accepts 127.1")]
 async fn revocation_invalidates_tokens_of_paused_leader() {
     let cluster = start_exposed().await;
     let token = issue_token(&cluster, "A").await;

@@ -331,8 +331,8 @@ async fn infers_parameter_types_from_expressions() {
     }
 }
 
-#[cfg(target_os = "linux")]
 #[tokio::test]
+#[cfg_attr(windows, ignore = "needs the host cache")]
 async fn time_zone_header_applies_to_statements_and_prepared_statements() {
     let with_cache = |config: &mut Value| config["host_cache"] = serde_json::json!({ "bytes_max": "64MiB" });
     let cluster =

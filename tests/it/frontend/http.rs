@@ -263,8 +263,8 @@ async fn rejects_byte_ranges_that_cannot_be_exact() {
     assert_ne!(fetch_etag().await, tag);
 }
 
-#[cfg(target_os = "linux")]
 #[tokio::test]
+#[cfg_attr(windows, ignore = "needs the host cache")]
 async fn tz_selects_local_days_in_streamed_and_ranged_results() {
     let cluster = crate::queries::host_cache::start_with_host_cache().await;
     // B forwards to the Leader.

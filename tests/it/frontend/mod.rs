@@ -1,7 +1,6 @@
 //! Tests of the frontends for third-party clients (`http`, `flight_sql`, `direct_reads`, `uploads`,
 //! `line_protocol`), of the console's API (`console`) and of the access policy (`access`).
 
-#[cfg(target_os = "linux")]
 pub mod access;
 mod console;
 mod direct_reads;

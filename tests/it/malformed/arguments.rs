@@ -1,7 +1,6 @@
 //! Invalid arguments cause exit code 2 and no output on stdout, and no query or node is started.
 
 use std::ffi::OsString;
-use std::os::unix::ffi::OsStringExt;
 use std::process::Stdio;
 
 use fastrand::Rng;
@@ -94,6 +93,21 @@ fn every_option_rejects_invalid_values() {
     assert_eq!(sandbox.running_nodes(), [""; 0]);
 }
 
+/// Returns any bytes except NUL.
+#[cfg(unix)]
+fn random_os_string(rng: &mut Rng) -> OsString {
+    use std::os::unix::ffi::OsStringExt;
+    OsString::from_vec((0..rng.usize(0..30)).map(|_| rng.u8(1..)).collect())
+}
+
+/// Returns any UTF-16 code units except NUL.
+#[cfg(windows)]
+fn random_os_string(rng: &mut Rng) -> OsString {
+    use std::os::windows::ffi::OsStringExt;
+    let units: Vec<u16> = (0..rng.usize(0..30)).map(|_| rng.u16(1..)).collect();
+    OsString::from_wide(&units)
+}
+
 /// Returns a random, probably invalid, argument.
 fn random_argument(rng: &mut Rng) -> OsString {
     const WORDS: [&str; 24] = [
@@ -123,8 +137,7 @@ fn random_argument(rng: &mut Rng) -> OsString {
         "--wait",
     ];
     match rng.u8(0..4) {
-        // An argument may contain any byte except NUL.
-        0 => OsString::from_vec((0..rng.usize(0..30)).map(|_| rng.u8(1..)).collect()),
+        0 => random_os_string(rng),
         1 => OsString::from("9".repeat(rng.usize(1..400))),
         _ => OsString::from(*rng.choice(&WORDS).expect("not empty")),
     }

@@ -8,10 +8,9 @@ use overlay_ingest::airnow::generate::{GenerateOptions, generate};
 use overlay_ingest::progress::NoProgress;
 use overlay_ingest::run::{RunOptions, run};
 use overlay_storage::Layout;
-use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use crate::support::program::{TestSandbox, eventually};
+use crate::support::program::{Signal, TestSandbox, eventually};
 
 /// `OVERLAY_RATE=40 cargo test --release --test it adding_a_season -- --ignored --nocapture`
 #[test]
@@ -48,7 +47,7 @@ fn adding_a_season_under_query_load() {
     let start = Instant::now();
     sandbox.run_expecting(&["import", "--table", "season", "season"], 0, &[]);
     let elapsed = start.elapsed().as_secs_f64();
-    load.signal(Signal::INT);
+    load.signal(Signal::Interrupt);
     let (loaded_p99, total) = parse_p99(&load.wait().stdout_text());
     println!(
         "while {megabytes:.0} MB of CSV are added: p99 {loaded_p99:.1} ms of {total}, {:.2} times",

@@ -6,14 +6,15 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use overlay_config::Config;
+use overlay_host::os;
+use overlay_host::shell::Shell;
 use overlay_runtime::state_dir::is_locked;
-use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 use tempfile::TempDir;
 
 use crate::support::csv_text::{self, PARAMETER, UTC, concentration};
-use crate::support::program::{Process, eventually};
+use crate::support::program::{Process, Signal, TEMP_DIR_VARIABLE, eventually};
 
-/// An empty working directory and an empty `TMPDIR`.
+/// An empty working directory and an empty directory for temporary files.
 struct DemoDirs {
     working_dir: TempDir,
     temp_dir: TempDir,
@@ -26,7 +27,7 @@ impl DemoDirs {
 
     fn command(&self, arguments: &[&str]) -> Command {
         let mut command = Command::new(env!("CARGO_BIN_EXE_overlay"));
-        command.args(arguments).current_dir(self.working_dir.path()).env("TMPDIR", self.temp_dir.path());
+        command.args(arguments).current_dir(self.working_dir.path()).env(TEMP_DIR_VARIABLE, self.temp_dir.path());
         // No home directory, no configuration, and no sign of having been started by cargo.
         command.env_remove("HOME").env_remove("OVERLAY_CONFIG").env_remove("CARGO").stdin(Stdio::null());
         command
@@ -51,17 +52,17 @@ impl DemoDirs {
             "the demo wrote to its working directory"
         );
         for (id, pid) in pids(stdout) {
-            assert!(test_kill_process(pid).is_err(), "{id} is still running: {stdout}");
+            assert!(!os::may_be_alive(pid), "{id} is still running: {stdout}");
         }
     }
 }
 
 /// Parses node ids and process ids from the process table, as far as it has been printed.
-fn pids(stdout: &str) -> Vec<(String, Pid)> {
+fn pids(stdout: &str) -> Vec<(String, u32)> {
     let table = stdout.lines().skip_while(|line| !line.ends_with(" pid")).skip(1).take_while(|line| !line.is_empty());
     // The diagram is on the left; the last seven cells belong to the table.
     let rows = table.map(|line| line.split_whitespace().rev().collect::<Vec<_>>()).filter(|cells| cells.len() >= 7);
-    rows.map(|cells| (cells[6].to_owned(), Pid::from_raw(cells[0].parse().unwrap()).unwrap())).collect()
+    rows.map(|cells| (cells[6].to_owned(), cells[0].parse().unwrap())).collect()
 }
 
 /// Returns the value of the first line labeled `name` after `heading`.
@@ -100,6 +101,7 @@ fn count_matching_rows(dataset_dir: &Path, from: &str, excluded: &[&str]) -> usi
 }
 
 #[test]
+#[cfg_attr(windows, ignore = "runs the suggested commands with sh")]
 fn demo_output_matches_data_and_suggested_commands_work() {
     let dirs = DemoDirs::new();
     let output = dirs.start(&["--keep"]).wait();
@@ -136,7 +138,7 @@ fn demo_output_matches_data_and_suggested_commands_work() {
     assert!(!lost_dates.is_empty(), "{stdout}");
     for victim in victims {
         let pid = pids(&stdout).into_iter().find(|(id, _)| id == victim).unwrap().1;
-        assert!(stdout.contains(&format!("$ kill -9 {}  # node {victim}\n", pid.as_raw_nonzero())), "{stdout}");
+        assert!(stdout.contains(&format!("$ {} {pid}  # node {victim}\n", Shell::current().kill())), "{stdout}");
     }
     let killed_node = stdout.split_once("  # node ").unwrap().1.lines().next().unwrap();
     let is_on_route = |node: &str, step, label| labeled_value(&stdout, step, label).contains(&format!("→ {node}  "));
@@ -244,12 +246,13 @@ impl Drop for KeptDemo<'_> {
 }
 
 #[test]
+#[cfg_attr(windows, ignore = "sends SIGINT")]
 fn an_interrupted_demo_leaves_nothing() {
     for (marker, signal) in [
-        ("overlay demo: ", Signal::INT),
-        ("Start six nodes", Signal::TERM),
-        ("Kill a worker", Signal::INT),
-        ("Restart the killed nodes", Signal::HUP),
+        ("overlay demo: ", Signal::Interrupt),
+        ("Start six nodes", Signal::Terminate),
+        ("Kill a worker", Signal::Interrupt),
+        ("Restart the killed nodes", Signal::Hangup),
     ] {
         let dirs = DemoDirs::new();
         let demo = dirs.start(&["--days", "8", "--keep"]);
@@ -266,7 +269,7 @@ fn nodes_of_killed_demo_exit_on_their_own() {
     let dirs = DemoDirs::new();
     let demo = dirs.start(&["--days", "8"]);
     eventually("six processes", || (pids(&demo.stdout_text()).len() == 6 || demo.has_exited()).then_some(()));
-    demo.signal(Signal::KILL);
+    demo.signal(Signal::Kill);
     demo.wait();
     // The directory remains, because the killed demo could not remove it.
     let [dir] = &dirs.leftovers()[..] else { panic!("{:?}", dirs.leftovers()) };
@@ -284,7 +287,7 @@ fn demo_reports_dead_node_and_cleans_up() {
         (rows.len() == 6).then(|| rows[3].clone())
     });
     assert_eq!(node_d.0, "D");
-    kill_process(node_d.1, Signal::KILL).unwrap();
+    Signal::Kill.send(node_d.1);
     let output = demo.wait();
     output.assert_exit(1, &["D exited unexpectedly"]);
     dirs.check_nothing_left(&output.stdout_text());
@@ -301,7 +304,8 @@ fn demo_cleans_up_after_closed_pipe_or_failed_start() {
     dirs.check_nothing_left("");
 
     let mut command = dirs.command(&["demo"]);
-    let output = Process::start(command.env("TMPDIR", dirs.working_dir.path().join("none")), "demo".to_owned()).wait();
+    let output =
+        Process::start(command.env(TEMP_DIR_VARIABLE, dirs.working_dir.path().join("none")), "demo".to_owned()).wait();
     output.assert_exit(1, &["cannot create a temporary directory"]);
     for arguments in [["--days", "5"], ["--days", "47"], ["--seed", "x"]] {
         dirs.start(&arguments).wait().assert_exit(2, &[arguments[1]]);
@@ -310,6 +314,7 @@ fn demo_cleans_up_after_closed_pipe_or_failed_start() {
 }
 
 #[test]
+#[cfg_attr(windows, ignore = "sends SIGINT")]
 fn step_waits_for_enter_and_can_be_interrupted() {
     let dirs = DemoDirs::new();
     let (stdin, mut keyboard) = std::io::pipe().unwrap();
@@ -317,7 +322,7 @@ fn step_waits_for_enter_and_can_be_interrupted() {
     keyboard.write_all(b"\n\n").unwrap();
     let is_waiting = || demo.stdout_text().matches("Press Enter").count() == 3;
     eventually("the third prompt", || (is_waiting() || demo.has_exited()).then_some(()));
-    demo.signal(Signal::INT);
+    demo.signal(Signal::Interrupt);
     let output = demo.wait();
     output.assert_exit(130, &["error: interrupted"]);
     let stdout = output.stdout_text();

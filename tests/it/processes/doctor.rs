@@ -3,6 +3,7 @@
 use std::fs;
 use std::net::TcpListener;
 
+use overlay_host::shell::find_listener;
 use serde_json::{Value, json};
 
 use crate::support::program::{TestSandbox, eventually, free_port};
@@ -94,7 +95,7 @@ fn detects_port_in_use() {
     let sandbox =
         TestSandbox::with_data_and_config("embedded.json", |config| config["processes"]["A"]["port"] = json!(port));
     let port_in_use_finding = format!("A: 127.0.0.1:{port} is in use by another program");
-    check_doctor(&sandbox, 1, &[("problem", &port_in_use_finding), ("hint:", "ss -ltnp")]);
+    check_doctor(&sandbox, 1, &[("problem", &port_in_use_finding), ("hint:", &find_listener(&port.to_string()))]);
     drop(listener);
     check_doctor(&sandbox, 0, &[("ok", &format!("A: 127.0.0.1:{port} is free; A is not running"))]);
 }

@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
-use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use crate::support::csv_text::{self, assert_same};
-use crate::support::program::{TestSandbox, eventually};
+use crate::support::program::{Signal, TestSandbox, eventually};
 
 /// Returns a node's state as reported by the Leader.
 fn state(sandbox: &TestSandbox, id: &str) -> String {
@@ -51,8 +50,11 @@ fn injected_faults_are_reported_and_healed() {
         (watch.stdout_text().matches("link A-B is cut").count() > 1).then_some(())
     });
     assert!(watch.stdout_text().contains("ready  none"), "the query is listed: {}", watch.stdout_text());
-    watch.signal(Signal::INT);
-    watch.wait().assert_exit(130, &[]);
+    // Windows has no SIGINT.
+    if cfg!(unix) {
+        watch.signal(Signal::Interrupt);
+        watch.wait().assert_exit(130, &[]);
+    }
 
     let delay = Duration::from_millis(400);
     eventually("the link to E is fast", || round_trip(&sandbox, "E").filter(|time| *time < delay));

@@ -1,12 +1,9 @@
 //! Tests node processes that die, pause and restart, and results that are interrupted.
 
-use std::process::Stdio;
 use std::time::Duration;
 
-use rustix::process::{Pid, Signal, kill_process};
-
 use crate::support::csv_text::{self, UTC, assert_same};
-use crate::support::program::{TestSandbox, eventually};
+use crate::support::program::{Signal, TestSandbox, eventually};
 
 /// Returns the dates that a node stores, according to `overlay inspect partitions`.
 fn stored_dates(sandbox: &TestSandbox, id: &str) -> Vec<String> {
@@ -86,7 +83,7 @@ fn interrupted_result_does_not_appear_complete() {
     });
     let _up = sandbox.up(&[]);
     let dates = stored_dates(&sandbox, "F");
-    sandbox.signal("F", Signal::STOP);
+    sandbox.signal("F", Signal::Pause);
     let queries: Vec<_> = [
         &["--format", "json"][..],
         &["--format", "csv"],
@@ -100,7 +97,7 @@ fn interrupted_result_does_not_appear_complete() {
     .collect();
     let [json, csv, arrow, table, file, partial]: [_; 6] =
         queries.into_iter().map(|query| query.wait()).collect::<Vec<_>>().try_into().unwrap();
-    sandbox.signal("F", Signal::CONT);
+    sandbox.signal("F", Signal::Resume);
 
     // Only whole chunks are delivered, so some rows that arrived in time may not be printed. Printed rows are counted.
     let printed_rows = csv.stdout_text().lines().count() - 1;
@@ -148,13 +145,14 @@ fn interrupted_result_does_not_appear_complete() {
 }
 
 #[test]
+#[cfg_attr(windows, ignore = "sends SIGINT")]
 fn an_interrupt_cancels_on_the_servers() {
     let sandbox = TestSandbox::with_data("one_host.json");
     let _up = sandbox.up(&[]);
-    sandbox.signal("F", Signal::STOP);
+    sandbox.signal("F", Signal::Pause);
     let query = sandbox.start(&["query", "--timeout", "60"]);
     eventually("the first rows", || (query.stdout_text().len() > 10_000).then_some(()));
-    query.signal(Signal::INT);
+    query.signal(Signal::Interrupt);
     query.wait().assert_exit(130, &["interrupted: cancelling query", "incomplete: "]);
     eventually("the Leader is idle", || {
         let metrics: serde_json::Value =
@@ -167,16 +165,18 @@ fn an_interrupt_cancels_on_the_servers() {
         files.any(|name| name.to_string_lossy().starts_with("answer.csv")).then_some(())
     };
     eventually("the output file is created", partial_file_exists);
-    query.signal(Signal::INT);
+    query.signal(Signal::Interrupt);
     query.wait().assert_exit(130, &["interrupted: cancelling query"]);
     assert_eq!(partial_file_exists(), None, "the partial file is removed");
-    sandbox.signal("F", Signal::CONT);
+    sandbox.signal("F", Signal::Resume);
 }
 
 /// Ctrl-C must work while a write to stdout is blocked, for example by a pager or a suspended notebook.
+/// The test depends on the size of a pipe on Linux.
 #[cfg(target_os = "linux")]
 #[test]
 fn interrupt_ends_query_blocked_on_stdout() {
+    use std::process::Stdio;
     let sandbox = TestSandbox::with_data("embedded.json");
     let _up = sandbox.up(&[]);
     let json = ["query", "--format", "json"];
@@ -186,7 +186,7 @@ fn interrupt_ends_query_blocked_on_stdout() {
         let pipe = query.stdout.take().unwrap();
         // The result is larger than the pipe buffer.
         eventually("the pipe is full", || (rustix::io::ioctl_fionread(&pipe).unwrap() >= 1 << 15).then_some(()));
-        kill_process(Pid::from_child(&query), Signal::INT).unwrap();
+        Signal::Interrupt.send(query.id());
         let status = eventually("the query exits", || query.try_wait().unwrap());
         assert_eq!(status.code(), Some(130), "{options:?}");
     }
@@ -200,7 +200,7 @@ fn full_queue_rejects_with_exit_code_5() {
         config["limits"]["queue_capacity"] = 1.into();
     });
     let _up = sandbox.up(&[]);
-    sandbox.signal("F", Signal::STOP);
+    sandbox.signal("F", Signal::Pause);
     let running_query = sandbox.start(&["query", "--timeout", "60"]);
     eventually("the first rows", || (running_query.stdout_text().len() > 10_000).then_some(()));
     let queued_query = sandbox.start(&["query", "--timeout", "60", "--format", "json"]);
@@ -215,7 +215,7 @@ fn full_queue_rejects_with_exit_code_5() {
     assert_eq!(stdout, "");
     assert_eq!((metric("queue_peak"), metric("active_peak")), (1, 1));
     assert!(metric("queries_refused") >= 1);
-    sandbox.signal("F", Signal::CONT);
+    sandbox.signal("F", Signal::Resume);
     // F may have been paused long enough to be marked down; then both queries fail.
     for query in [running_query, queued_query] {
         let output = query.wait();

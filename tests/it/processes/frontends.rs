@@ -4,14 +4,13 @@
 use arrow_flight::sql::client::FlightSqlServiceClient;
 use futures::TryStreamExt;
 use futures::future::join_all;
-use rustix::process::Signal;
 use serde_json::json;
 use tokio::io::AsyncReadExt;
 use tonic::transport::Channel;
 
 use crate::frontend::flight_sql;
 use crate::frontend::http::{connect, get, read_response};
-use crate::support::program::TestSandbox;
+use crate::support::program::{Signal, TestSandbox};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn worker_killed_mid_result_is_an_error_for_every_client() {
@@ -26,7 +25,7 @@ async fn worker_killed_mid_result_is_an_error_for_every_client() {
     let drivers = join_all(addresses.iter().map(|address| flight_sql::connect(address))).await;
     // The rows of the other nodes arrive, but those of F do not. Its links time out after three seconds, and a later query
     // fails at once. All requests are therefore sent before any response is awaited.
-    sandbox.signal("F", Signal::STOP);
+    sandbox.signal("F", Signal::Pause);
     let mut requests = Vec::new();
     for address in &addresses {
         for format in ["csv", "json", "jsonl", "arrow"] {

@@ -4,10 +4,9 @@ use std::fs;
 use std::io::Write;
 use std::process::Stdio;
 
-use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use crate::support::program::{Process, TestSandbox, eventually};
+use crate::support::program::{Process, Signal, TEMP_DIR_VARIABLE, TestSandbox, eventually};
 
 const SENSORS: &str = "Time,Sensor,PM25\n2024-01-01 00:00,007,3.5\n2024-01-01 01:00,007,NA\n2024-01-01 00:00,012,8\n";
 
@@ -215,6 +214,7 @@ fn configured_table_is_listed_appended_to_exported_and_removed() {
 }
 
 #[test]
+#[cfg_attr(windows, ignore = "sends SIGINT")]
 fn watch_skips_unusable_and_changed_files_and_ctrl_c_leaves_nothing() {
     let sandbox = TestSandbox::with_data("embedded.json");
     let _up = sandbox.up(&[]);
@@ -223,7 +223,7 @@ fn watch_skips_unusable_and_changed_files_and_ctrl_c_leaves_nothing() {
     write(&sandbox, "in/broken.parquet", "PAR1\0");
     let watcher = sandbox.start(&["import", "in", "--table", "live", "--watch"]);
     eventually("the usable file is imported", || watcher.stdout_text().contains("3 inserted").then_some(()));
-    watcher.signal(Signal::INT);
+    watcher.signal(Signal::Interrupt);
     watcher.wait().assert_exit(130, &[]);
 
     // Only the table remembers that the path was imported.
@@ -240,10 +240,10 @@ fn watch_skips_unusable_and_changed_files_and_ctrl_c_leaves_nothing() {
     fs::create_dir(&temp_dir).unwrap();
     writer.write_all(b"Time,Sensor,PM25\n2024-01-01 04:00,007,2\n").unwrap();
     let mut command = sandbox.command(&["import", "-", "--table", "live"]);
-    let piped = Process::start(command.env("TMPDIR", &temp_dir).stdin(reader), "import -".to_owned());
+    let piped = Process::start(command.env(TEMP_DIR_VARIABLE, &temp_dir).stdin(reader), "import -".to_owned());
     let temp_files = || fs::read_dir(&temp_dir).unwrap().count();
     eventually("the import has started", || (temp_files() > 0).then_some(()));
-    piped.signal(Signal::INT);
+    piped.signal(Signal::Interrupt);
     piped.wait().assert_exit(130, &[]);
     assert_eq!((temp_files(), rows(&sandbox, "SELECT count(*) FROM live")), (0, "4".to_owned()));
 }

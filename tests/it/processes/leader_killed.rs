@@ -2,10 +2,8 @@
 
 use std::fs;
 
-use rustix::process::Signal;
-
 use crate::support::csv_text::{self, assert_same};
-use crate::support::program::{ProcessOutput, TestSandbox, eventually};
+use crate::support::program::{ProcessOutput, Signal, TestSandbox, eventually};
 
 const WORKERS: [&str; 5] = ["B", "C", "D", "E", "F"];
 
@@ -39,7 +37,7 @@ fn killed_leader_causes_resume_or_error_and_restarts_correctly() {
     let pids = WORKERS.map(|id| sandbox.pid(id));
     let initial_load_counts = load_counts(&sandbox);
 
-    sandbox.signal("F", Signal::STOP);
+    sandbox.signal("F", Signal::Pause);
     let csv = sandbox.start(&["query", "--format", "csv", "--timeout", "60"]);
     let json = sandbox.start(&["query", "--format", "json", "--timeout", "60", "--no-resume"]);
     let table = sandbox.start(&["query", "--format", "table", "--timeout", "60"]);
@@ -48,7 +46,7 @@ fn killed_leader_causes_resume_or_error_and_restarts_correctly() {
         eventually("the first rows", || (query.stdout_text().len() > 10_000).then_some(()));
     }
     sandbox.kill("A");
-    sandbox.signal("F", Signal::CONT);
+    sandbox.signal("F", Signal::Resume);
     let csv = csv.wait();
     let json = json.wait();
     let table = table.wait();

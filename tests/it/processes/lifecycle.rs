@@ -1,17 +1,12 @@
 //! Tests starting, inspecting and stopping nodes.
 
 use std::collections::BTreeMap;
-#[cfg(target_os = "linux")]
-use std::os::unix::net::UnixDatagram;
 use std::process::Stdio;
-#[cfg(target_os = "linux")]
-use std::time::Duration;
 
-use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use crate::support::csv_text;
-use crate::support::program::{Process, TestSandbox, eventually};
+use crate::support::program::{Process, Signal, TestSandbox, eventually};
 
 const NODE_IDS: [&str; 6] = ["A", "B", "C", "D", "E", "F"];
 
@@ -23,9 +18,12 @@ fn up_exits_after_down() {
     up.wait().assert_exit(0, &["A stopped"]);
 }
 
+/// Only Linux has systemd.
 #[cfg(target_os = "linux")]
 #[test]
 fn notifies_service_manager() {
+    use std::os::unix::net::UnixDatagram;
+    use std::time::Duration;
     let sandbox = TestSandbox::with_data("embedded.json");
     let socket = UnixDatagram::bind(sandbox.path("notify")).expect("the socket can be bound");
     socket.set_read_timeout(Some(Duration::from_secs(60))).expect("the read timeout can be set");
@@ -39,7 +37,7 @@ fn notifies_service_manager() {
     };
     let ready = receive();
     assert!(ready.starts_with("READY=1\nSTATUS=serves at "), "{ready}");
-    sandbox.signal("A", Signal::TERM);
+    sandbox.signal("A", Signal::Terminate);
     assert_eq!(receive(), "STOPPING=1");
     assert!(node.wait().expect("the node exits").success());
 }
@@ -131,7 +129,6 @@ fn up_lists_its_nodes_and_stops_them_gracefully() {
     }
     assert!(metrics_a["bytes_per_s"].as_f64().unwrap() > 0.0, "A has just sent a result: {metrics_a}");
     assert_eq!(metrics_a["peers"].as_array().unwrap().len(), 2, "{metrics_a}");
-    #[cfg(target_os = "linux")]
     for name in ["cpu_ms", "memory_bytes"] {
         assert!(metrics_a[name].as_u64().unwrap() > 0, "{name}: {metrics_a}");
     }
@@ -153,23 +150,24 @@ fn up_lists_its_nodes_and_stops_them_gracefully() {
 }
 
 #[test]
+#[cfg_attr(windows, ignore = "sends SIGHUP")]
 fn sighup_stops_up_and_its_nodes() {
     let sandbox = TestSandbox::with_data("embedded.json");
     let up = sandbox.up(&[]);
-    up.signal(Signal::HUP);
+    up.signal(Signal::Hangup);
     up.wait().assert_exit(0, &["stopping; waiting"]);
     assert_eq!(sandbox.running_nodes(), [""; 0]);
 }
 
 #[test]
-#[cfg(target_os = "linux")]
+#[cfg_attr(windows, ignore = "sends SIGHUP")]
 fn up_survives_ignored_sighup() {
     let sandbox = TestSandbox::with_data("embedded.json");
     let mut command = sandbox.command_with_prelude("trap '' HUP", &["up"]);
     let up = Process::start(command.stdin(Stdio::null()), "up without a terminal".to_owned());
     eventually("up is ready", || up.stdout_text().contains("\nstop: ").then_some(()));
     sandbox.wait_until_ready();
-    up.signal(Signal::HUP);
+    up.signal(Signal::Hangup);
     sandbox.run_expecting(&["query", "PM2.5", "5", "35", "-o", "rows.csv"], 0, &[]);
     assert_eq!(up.stderr_text(), "", "up must not be stopping");
     up.terminate().assert_exit(0, &["stopping; waiting"]);
@@ -228,9 +226,10 @@ fn does_not_manage_nodes_of_other_hosts() {
 }
 
 #[test]
+#[cfg_attr(windows, ignore = "sends SIGINT")]
 fn node_exits_cleanly_on_signal() {
     let sandbox = TestSandbox::with_data("embedded.json");
-    for signal in [Signal::TERM, Signal::INT] {
+    for signal in [Signal::Terminate, Signal::Interrupt] {
         let node = sandbox.start(&["node", "--id", "A"]);
         sandbox.wait_until_ready();
         sandbox.run_expecting(&["query", "CO", "--quiet"], 0, &[]);

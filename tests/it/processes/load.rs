@@ -3,10 +3,9 @@
 use overlay_cluster::routing::forwarding;
 use overlay_columnar::encoding::ENCODINGS;
 use overlay_scheduler::{chunking, fairness};
-use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use crate::support::program::{Process, TestSandbox, eventually};
+use crate::support::program::{Process, Signal, TEMP_DIR_VARIABLE, TestSandbox, eventually};
 
 /// Creates a sandbox for one node that stores all partitions.
 fn embedded_sandbox() -> TestSandbox {
@@ -91,6 +90,7 @@ fn bench_counts_and_verifies_every_request() {
 
 /// Stopping a benchmark early keeps the measurements made so far.
 #[test]
+#[cfg_attr(windows, ignore = "sends SIGINT")]
 fn interrupted_bench_writes_report() {
     let sandbox = embedded_sandbox();
     let _up = sandbox.up(&[]);
@@ -98,7 +98,7 @@ fn interrupted_bench_writes_report() {
     let bench = sandbox.start(&[&arguments[..], &["--update-interval", "0.1"]].concat());
     let reports_successes = |line: &str| line.contains(" ok, ") && !line.contains(" 0 ok, ");
     eventually("some requests have ended", || bench.stderr_text().lines().any(reports_successes).then_some(()));
-    bench.signal(Signal::INT);
+    bench.signal(Signal::Interrupt);
     let output = bench.wait();
     output.assert_exit(130, &["report: logs/bench-", "interrupted: the report covers only the requests sent so far"]);
     let report: Value = serde_json::from_str(&output.stdout_text()).unwrap();
@@ -196,7 +196,7 @@ fn comparison_measures_every_strategy_and_leaves_only_its_page() {
     let csv = sandbox.run_expecting(&["query", "PM2.5", "25", "35", "--local", "--format", "csv"], 0, &[]);
     let temporary = tempfile::tempdir().unwrap();
     let mut command = sandbox.command(&["bench", "strategies", "--rounds", "1", "--duration", "0.01", "--json"]);
-    command.args(["-o", "page.html", "--data"]).arg(sandbox.dataset_dir()).env("TMPDIR", temporary.path());
+    command.args(["-o", "page.html", "--data"]).arg(sandbox.dataset_dir()).env(TEMP_DIR_VARIABLE, temporary.path());
     let output = Process::start(&mut command, "bench strategies".to_owned()).wait();
     output.assert_exit(0, &["round 1 of 1: capacity, adaptive, fair_queue, packed"]);
 

@@ -5,11 +5,10 @@ use std::fs;
 use std::time::Instant;
 
 use overlay_client::Client;
-use rustix::process::Signal;
 use serde_json::json;
 
 use crate::support::client::{collect_result, sql};
-use crate::support::program::{TestSandbox, eventually};
+use crate::support::program::{Signal, TestSandbox, eventually};
 
 #[test]
 fn shows_and_follows_log_tail() {
@@ -26,8 +25,11 @@ fn shows_and_follows_log_tail() {
 
     let c_follower = sandbox.start(&["logs", "C", "-f"]);
     eventually("earlier lines are shown", || c_follower.stdout_text().contains("serving").then_some(()));
-    c_follower.signal(Signal::INT);
-    c_follower.wait().assert_exit(130, &[]);
+    // Windows has no SIGINT.
+    if cfg!(unix) {
+        c_follower.signal(Signal::Interrupt);
+        c_follower.wait().assert_exit(130, &[]);
+    }
 
     let e_follower = sandbox.start(&["logs", "E", "--follow", "--lines", "1"]);
     let d_follower = sandbox.start(&["logs", "D", "--follow"]);

@@ -91,6 +91,7 @@ fn node_starts_with_ten_years_of_partitions() {
 }
 
 #[test]
+#[cfg_attr(windows, ignore = "needs a named pipe in a directory")]
 fn up_fails_if_a_node_dies_while_loading() {
     let sandbox = new_sandbox("embedded.json", 1, 1);
     // Opening a named pipe blocks, so the node never finishes loading.

@@ -11,7 +11,6 @@ mod faults;
 mod figures;
 mod first_run;
 mod frontends;
-#[cfg(target_os = "linux")]
 mod full_disk;
 mod history;
 mod import;
@@ -21,7 +20,6 @@ mod lifecycle;
 mod load;
 mod logs;
 mod majority;
-#[cfg(target_os = "linux")]
 mod many_partitions;
 mod one_host;
 mod output;

@@ -1,12 +1,12 @@
 //! Tests the host cache and Unix sockets, which connect the processes of one host, through the CLI.
 
-use rustix::process::Signal;
 use serde_json::json;
 
 use crate::support::csv_text::{self, UTC};
-use crate::support::program::{TestSandbox, eventually};
+use crate::support::program::{Signal, TestSandbox, eventually};
 
 #[test]
+#[cfg_attr(windows, ignore = "needs the host cache")]
 fn host_cache_serves_repeated_query_while_leader_is_paused() {
     let sandbox = TestSandbox::with_data("one_host.json");
     sandbox.run_expecting(&["host-cache"], 4, &["no host cache", "--host-cache 256MiB"]);
@@ -19,12 +19,12 @@ fn host_cache_serves_repeated_query_while_leader_is_paused() {
     let query = ["query", "PM2.5", "5", "35"];
     let first_output = sandbox.run_expecting(&query, 0, &["scanned"]);
     assert_eq!(sandbox.run_expecting(&query, 0, &["; cached"]), first_output);
-    sandbox.signal("A", Signal::STOP);
+    sandbox.signal("A", Signal::Pause);
     assert_eq!(
         sandbox.run_expecting(&[&query[..], &["--max-age-ms", "60000", "--timeout", "1"]].concat(), 0, &["; cached"]),
         first_output
     );
-    sandbox.signal("A", Signal::CONT);
+    sandbox.signal("A", Signal::Resume);
     let empty_query = ["sql", "SELECT utc FROM observations WHERE aqi < -5"];
     assert_eq!(
         [sandbox.run_expecting(&empty_query, 0, &["scanned"]), sandbox.run_expecting(&empty_query, 0, &["cached"])],
@@ -38,6 +38,7 @@ fn host_cache_serves_repeated_query_while_leader_is_paused() {
 }
 
 #[test]
+#[cfg_attr(windows, ignore = "needs the host cache")]
 fn tz_selects_local_days_with_the_host_cache_and_locally() {
     let sandbox = TestSandbox::with_data("one_host.json");
     let _up = sandbox.up(&["--host-cache", "32MiB"]);

@@ -381,8 +381,8 @@ fn partition_that_supplies_rows_below_a_limit_counts_as_answered() {
 }
 
 /// Uses `script` from util-linux to give the program a terminal.
-#[cfg(target_os = "linux")]
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs util-linux")]
 fn table_fits_a_terminal_and_is_complete_in_a_pipe() {
     let sandbox = TestSandbox::with_data("one_host.json");
     let run = |shell: &str| {

@@ -22,6 +22,7 @@ fn idle_connection(address: &str) -> TcpStream {
 }
 
 #[test]
+#[cfg_attr(windows, ignore = "needs a limit on descriptors")]
 fn idle_connections_do_not_block_clients() {
     let sandbox = TestSandbox::with_data("embedded.json");
     let mut command = sandbox.command_with_prelude("ulimit -n 64", &["node", "--id", "A"]);
@@ -45,8 +46,8 @@ fn idle_connections_do_not_block_clients() {
 /// Runs several memory-hungry statements concurrently on a node with little memory. The node's limits and headroom
 /// allow about 600 MiB in addition to the table data. Where control groups are available, the process is restricted to
 /// 500 MiB.
-#[cfg(target_os = "linux")]
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "reads /proc")]
 fn node_survives_memory_hungry_statements() {
     const MIB: u64 = 1 << 20;
     let group = MemoryGroup::new(500 * MIB);
@@ -94,8 +95,8 @@ fn node_survives_memory_hungry_statements() {
     eventually("the memory is free again", || (proc_status_bytes(pid, "RssAnon") < 300 * MIB).then_some(()));
 }
 
-#[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(target_os = "linux"), ignore = "reads /proc")]
 async fn rejected_statements_report_reason_and_free_memory() {
     let sandbox = TestSandbox::with_data_and_config("embedded.json", |config| {
         config["limits"]["memory_bytes_max"] = json!("16MiB");

@@ -19,8 +19,8 @@ fn script_stops_at_its_first_error() {
 }
 
 /// Uses `script` from util-linux to give the program a terminal.
-#[cfg(target_os = "linux")]
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs util-linux")]
 fn prompt_completes_names_cancels_statements_and_keeps_history() {
     let sandbox = TestSandbox::with_data("embedded.json");
     let _up = sandbox.up(&[]);

@@ -1,14 +1,15 @@
 //! Tests nodes without a configuration file: one creates a cluster in an empty directory, others join it, and all keep
 //! their identity and data across restarts.
 
+use std::path::Path;
 use std::process::{Command, Stdio};
+use std::{fs, io};
 
 use overlay_ingest::airnow::generate::{GenerateOptions, generate};
-use rustix::process::Signal;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::support::program::{Process, ProcessOutput, eventually, free_port};
+use crate::support::program::{Process, ProcessOutput, Signal, eventually, free_port, with_slashes};
 
 /// An empty directory that simulates a machine with only the binary installed.
 struct Host(TempDir);
@@ -72,9 +73,7 @@ impl Host {
     /// Copies the directory, as cloning a machine does.
     fn clone_dir(&self) -> Host {
         let clone = Host::new();
-        let mut copy = Command::new("cp");
-        // Temporary files of the running node may vanish meanwhile, so the status is not checked.
-        copy.arg("-a").arg(self.0.path().join(".overlay")).arg(clone.0.path()).status().unwrap();
+        copy_dir(&self.0.path().join(".overlay"), &clone.0.path().join(".overlay")).unwrap();
         clone
     }
 
@@ -113,8 +112,19 @@ const COUNT_SQL: &str = "SELECT count(*) AS rows FROM fire";
 const SUM_SQL: &str = "SELECT sum(aqi) AS total FROM fire";
 const CLUSTER_KEY: &str = "00112233445566778899aabbccddeeff00112233445566778899aabbccddeeff";
 
+/// Copies a directory with its permissions. Omits the sockets, locked files and vanished files of a running node.
+fn copy_dir(from: &Path, to: &Path) -> io::Result<()> {
+    fs::create_dir(to)?;
+    for entry in fs::read_dir(from)?.flatten() {
+        let source = entry.path();
+        let target = to.join(entry.file_name());
+        let _ = if source.is_dir() { copy_dir(&source, &target) } else { fs::copy(&source, &target).map(drop) };
+    }
+    fs::set_permissions(to, fs::metadata(from)?.permissions())
+}
+
 fn kill(node: Process) {
-    node.signal(Signal::KILL);
+    node.signal(Signal::Kill);
     node.wait();
 }
 
@@ -188,7 +198,7 @@ fn a_restarted_member_does_not_join_another_cluster_at_its_old_address() {
     [member, founder].into_iter().for_each(kill);
     let _other_cluster = unrelated_host.start_node(&["--advertise", &address], &[]);
     second.run_expecting(&["node"], 2, &["key"]);
-    assert_eq!(std::fs::read_to_string(second.0.path().join(".overlay/cluster.key")).unwrap().trim(), CLUSTER_KEY);
+    assert_eq!(fs::read_to_string(second.0.path().join(".overlay/cluster.key")).unwrap().trim(), CLUSTER_KEY);
 }
 
 #[test]
@@ -214,9 +224,9 @@ fn removing_a_member_never_destroys_a_last_replica() {
     let second = Host::new();
     kill(first.start_member(&[]).0);
     let file = first.0.path().join(".overlay/overlay.json");
-    let mut config: Value = serde_json::from_slice(&std::fs::read(&file).unwrap()).unwrap();
+    let mut config: Value = serde_json::from_slice(&fs::read(&file).unwrap()).unwrap();
     config["replicas"] = 1.into();
-    std::fs::write(&file, config.to_string()).unwrap();
+    fs::write(&file, config.to_string()).unwrap();
     let (_first, address) = first.start_member(&[]);
     let (second_node, _) = second.start_member(&["--join", &address]);
     let first_version_sum = first.add_days(12, 1);
@@ -227,8 +237,8 @@ fn removing_a_member_never_destroys_a_last_replica() {
     };
     // Wait for the Leader to delete the uploaded files, which would otherwise serve as extra replicas.
     eventually("the first node has only its share", || {
-        let node = std::fs::read_dir(first.0.path().join(".overlay/nodes")).ok()?.next()?.ok()?;
-        std::fs::read_dir(node.path().join("uploads")).ok()?.next().is_none().then_some(())
+        let node = fs::read_dir(first.0.path().join(".overlay/nodes")).ok()?.next()?.ok()?;
+        fs::read_dir(node.path().join("uploads")).ok()?.next().is_none().then_some(())
     });
 
     kill(second_node);
@@ -238,7 +248,11 @@ fn removing_a_member_never_destroys_a_last_replica() {
 
     // The removed node learns of its removal and joins as a new node, with the replicas that it kept.
     let (second_node, _) = second.start_member(&["--join", &address]);
-    assert!(second_node.stderr_text().contains("are kept in .overlay/removed/N2"), "{}", second_node.stderr_text());
+    assert!(
+        with_slashes(&second_node.stderr_text()).contains("are kept in .overlay/removed/N2"),
+        "{}",
+        second_node.stderr_text()
+    );
     first.run_expecting(&["status", "--wait", "60"], 0, &[]);
     check_versions();
 
@@ -247,11 +261,12 @@ fn removing_a_member_never_destroys_a_last_replica() {
     let (second_node, _) = second.start_member(&[]);
     first.run_expecting(&["leave", "N3"], 0, &[]);
     second_node.wait().assert_exit(0, &["N3 has left"]);
-    assert_eq!(std::fs::read_dir(second.0.path().join(".overlay/nodes")).unwrap().count(), 0);
+    assert_eq!(fs::read_dir(second.0.path().join(".overlay/nodes")).unwrap().count(), 0);
     check_versions();
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "only Linux admits a local node without a token")]
 fn single_node_forms_cluster_that_others_join() {
     let first = Host::new();
     let second = Host::new();
@@ -283,7 +298,7 @@ fn single_node_forms_cluster_that_others_join() {
 
     // Simulate a power failure on all hosts. The first node to restart remembers the members and the tables.
     for node in [founder, second_node] {
-        node.signal(Signal::KILL);
+        node.signal(Signal::Kill);
         node.wait();
     }
     let (second_node, _) = second.start_node(&[], &[]);
@@ -324,7 +339,7 @@ fn joining_requires_token_or_cluster_key() {
 
     // A host that has the key can join without a token, until the key is rotated.
     let key_path = |host: &Host| host.0.path().join(".overlay/cluster.key");
-    let old_key = std::fs::read_to_string(key_path(&first)).unwrap();
+    let old_key = fs::read_to_string(key_path(&first)).unwrap();
     let third = Host::new();
     let (third_node, _) = third.start_node(&["--join", &address], &[("OVERLAY_KEY", old_key.trim())]);
     third.run_expecting(&["join-token"], 0, &[]);
@@ -332,9 +347,9 @@ fn joining_requires_token_or_cluster_key() {
     third_node.wait().assert_exit(0, &["N3 has left the cluster"]);
     let rotate_output = second.run_expecting(&["key", "rotate"], 0, &[]);
     assert!(rotate_output.starts_with("2 nodes now have the new key"), "{rotate_output}");
-    let new_key = std::fs::read_to_string(key_path(&first)).unwrap();
-    assert!(new_key != old_key && new_key == std::fs::read_to_string(key_path(&second)).unwrap());
-    assert_eq!(std::fs::read_to_string(key_path(&third)).unwrap(), old_key);
+    let new_key = fs::read_to_string(key_path(&first)).unwrap();
+    assert!(new_key != old_key && new_key == fs::read_to_string(key_path(&second)).unwrap());
+    assert_eq!(fs::read_to_string(key_path(&third)).unwrap(), old_key);
     let rejected_arguments = ["--leader", &address, "join-token"];
     third.run_expecting(&rejected_arguments, 2, &["the call has the key of another cluster"]);
     third.run_expecting(&["node", "--join", &address], 2, &["the join token is missing"]);

@@ -5,10 +5,9 @@ use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
-use rustix::process::Signal;
 use serde_json::json;
 
-use crate::support::program::{TestSandbox, eventually};
+use crate::support::program::{Signal, TestSandbox, eventually};
 
 fn new_sandbox(config_name: &str) -> TestSandbox {
     TestSandbox::with_data_and_config(config_name, |config| config["replicas"] = json!(2))
@@ -63,7 +62,7 @@ fn add_merges_by_key_and_removes_rows_only_with_replace() {
         (aqi_values(&sandbox, "live") == "10 20 40").then_some(())
     });
     eventually("the directory replaces the table", || (aqi_values(&sandbox, "live") == "40 50").then_some(()));
-    watcher.terminate();
+    drop(watcher);
 }
 
 #[test]
@@ -74,7 +73,7 @@ fn paused_or_wiped_leader_serves_the_current_data() {
     check_add(&sandbox, &["in"], 0, "1 inserted, 0 updated, 0 unchanged");
     let observations = aqi_values(&sandbox, "observations");
 
-    sandbox.signal("A", Signal::STOP);
+    sandbox.signal("A", Signal::Pause);
     write_hour(&sandbox, "in", 2, &[(1, 20)]);
     check_add(&sandbox, &["in"], 0, "1 inserted, 0 updated, 1 unchanged");
     // This request is the first thing that A sees when it resumes. It must include both rows: (10 + 20) * 1001 = 30030.
@@ -82,7 +81,7 @@ fn paused_or_wiped_leader_serves_the_current_data() {
     let mut connection = TcpStream::connect(sandbox.address("A")).unwrap();
     let path = "/api/v1/query.csv?sql=SELECT+sum(aqi)*1001+FROM+live";
     write!(connection, "GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").unwrap();
-    sandbox.signal("A", Signal::CONT);
+    sandbox.signal("A", Signal::Resume);
     let mut response = String::new();
     connection.read_to_string(&mut response).unwrap();
     assert!(response.lines().any(|line| line == "30030"), "{response}");

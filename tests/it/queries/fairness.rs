@@ -348,16 +348,12 @@ async fn endless_joins_do_not_starve_another_flow() {
 }
 
 /// Returns the CPU time of the calling thread.
-#[cfg(target_os = "linux")]
 fn thread_cpu_time() -> Duration {
-    let schedstat = std::fs::read_to_string("/proc/thread-self/schedstat").expect("Linux provides schedstat");
-    let nanos = schedstat.split_whitespace().next().expect("the first field is the CPU time");
-    Duration::from_nanos(nanos.parse().expect("a number"))
+    overlay_host::os::thread_usage().expect("the system measures threads").cpu
 }
 
 /// A node with a full queue rejects 2,000 queries. Each rejection takes at most 1 ms of CPU time in the client and the
 /// node together, and no resources are retained.
-#[cfg(target_os = "linux")]
 #[tokio::test(flavor = "current_thread")]
 async fn rejection_is_cheap_and_retains_nothing() {
     const REJECTIONS: u32 = 2_000;

@@ -25,6 +25,7 @@ async fn run_query(cluster: &Cluster, spec: &QuerySpec) -> CollectedResult {
 }
 
 #[tokio::test]
+#[cfg_attr(windows, ignore = "needs the host cache")]
 async fn repeated_query_is_served_from_cache() {
     let cluster = start_with_host_cache().await;
     let cache = host_cache::open(&parse_config(&cluster.config_json)).expect("the host cache is enabled");
@@ -72,6 +73,7 @@ async fn repeated_query_is_served_from_cache() {
 }
 
 #[tokio::test]
+#[cfg_attr(windows, ignore = "needs the host cache")]
 async fn results_are_cached_per_time_zone() {
     let cluster = start_with_host_cache().await;
     let rows = &cluster.oracle.rows;
@@ -100,6 +102,7 @@ async fn results_are_cached_per_time_zone() {
 }
 
 #[tokio::test]
+#[cfg_attr(windows, ignore = "needs the host cache")]
 async fn volatile_and_partial_results_are_not_cached() {
     let mut cluster = start_with_host_cache().await;
     for statement in [
@@ -123,6 +126,7 @@ async fn volatile_and_partial_results_are_not_cached() {
 }
 
 #[tokio::test]
+#[cfg_attr(windows, ignore = "needs the host cache")]
 async fn concurrent_identical_queries_execute_once() {
     let cluster = start_with_host_cache().await;
     let query = OracleQuery { min: Some(10.0), ..OracleQuery::default() };
@@ -137,6 +141,7 @@ async fn concurrent_identical_queries_execute_once() {
 }
 
 #[tokio::test]
+#[cfg_attr(windows, ignore = "needs the host cache")]
 async fn different_statement_reuses_cached_scan() {
     for (columns, group_by) in [("utc, aqi", ""), ("parameter, avg(aqi)", "GROUP BY 1")] {
         // Use a new cluster. Nodes cache a scan after responding, which could happen after the cache was cleared.
@@ -158,6 +163,7 @@ async fn different_statement_reuses_cached_scan() {
 }
 
 #[tokio::test]
+#[cfg_attr(windows, ignore = "needs the host cache")]
 async fn cached_result_of_a_minority_is_marked_as_stale() {
     let mut cluster = start_with_host_cache().await;
     let cache = host_cache::open(&parse_config(&cluster.config_json)).expect("the host cache is enabled");

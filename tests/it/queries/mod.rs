@@ -10,7 +10,6 @@ pub mod chunks;
 pub mod coverage;
 pub mod datasets;
 pub mod fairness;
-#[cfg(target_os = "linux")]
 pub mod host_cache;
 pub mod mesh;
 pub mod message_sizes;

@@ -80,6 +80,7 @@ async fn spilled_result_is_byte_identical() {
         let metrics = limited.metrics().await;
         assert!(metrics.result_bytes <= MEMORY_BYTES && metrics.result_disk_bytes > MEMORY_BYTES, "{metrics:?}");
         assert_eq!((unlimited.metrics().await.result_disk_bytes, metrics.result_disk_bytes_max), (0, 4 << 30));
+        // Windows has no permission bits.
         #[cfg(unix)]
         for file in spill_files(&limited).iter().chain([&spill_dir(&limited)]) {
             use std::os::unix::fs::PermissionsExt;

@@ -3,12 +3,11 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use rustix::process::Signal;
 use serde_json::Value;
 
 use super::{REFERENCE_QUERY, assert_reference_result, lock_real_data, reference_rows};
 use crate::support::csv_text::{UTC, assert_same, cells, parse_result};
-use crate::support::program::{ProcessOutput, TestSandbox, eventually};
+use crate::support::program::{ProcessOutput, Signal, TestSandbox, eventually};
 
 /// Returns the dates that F stores, according to `overlay inspect partitions`.
 fn dates_of_f(sandbox: &TestSandbox) -> Vec<String> {
@@ -110,7 +109,7 @@ fn paused_worker_delays_neither_first_rows_nor_failure() {
     let up = sandbox.up(&[]);
     let dates = dates_of_f(&sandbox);
     let timeout = Duration::from_secs(60);
-    sandbox.signal("F", Signal::STOP);
+    sandbox.signal("F", Signal::Pause);
     let query = sandbox.start(&[&REFERENCE_QUERY[..], &["--timeout", "60"]].concat());
     let start = Instant::now();
     // The header alone would be a few hundred bytes.
@@ -130,7 +129,7 @@ fn paused_worker_delays_neither_first_rows_nor_failure() {
         &reference_rows_except(&dates),
         "the rows that do not depend on F",
     );
-    sandbox.signal("F", Signal::CONT);
+    sandbox.signal("F", Signal::Resume);
     sandbox.wait_until_ready();
     assert_reference_result(&sandbox.run_expecting(&REFERENCE_QUERY, 0, &[]), "after F resumed");
     up.terminate().assert_exit(0, &[]);

@@ -13,7 +13,6 @@ pub mod expensive;
 pub mod local_time;
 pub mod long_running;
 pub mod mixed_makes;
-#[cfg(unix)]
 pub mod planning;
 pub mod pruning;
 pub mod rejected;

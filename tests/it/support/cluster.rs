@@ -176,6 +176,8 @@ impl Cluster {
 
     /// Generates the data and configuration without starting any node.
     pub fn prepare(setup: &Setup) -> Cluster {
+        // macOS allows 256 descriptors by default, which the nodes of all concurrent tests would share.
+        overlay_host::os::raise_descriptor_limit();
         let dir = tempfile::tempdir().expect("a temporary directory can be created");
         let root = dir.path().join("set");
         let from = FIRST_DAY.parse().expect("FIRST_DAY is a valid date");

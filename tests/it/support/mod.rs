@@ -10,7 +10,6 @@ pub mod client;
 pub mod cluster;
 pub mod csv_text;
 pub mod oracle;
-#[cfg(unix)]
 pub mod program;
 pub mod random_cluster;
 pub mod random_table;

@@ -4,7 +4,7 @@
 //! Every wait has a timeout.
 
 use std::io::Read;
-use std::path::{Path, PathBuf};
+use std::path::{MAIN_SEPARATOR, Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
@@ -12,13 +12,13 @@ use std::time::{Duration, Instant};
 
 use overlay_config::Config;
 use overlay_core::{DateRange, NodeId};
+use overlay_host::os;
 use overlay_ingest::Dataset;
 use overlay_ingest::airnow::generate::{GenerateOptions, generate};
 use overlay_ingest::progress::NoProgress;
 use overlay_ingest::run::{RunOptions, run};
 use overlay_runtime::state_dir::{is_locked, local_address, local_pid};
 use overlay_storage::Layout;
-use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -32,6 +32,8 @@ const CONFIG_FILE: &str = "overlay.json";
 /// The memory that is stated to the program, so that its default limits do not depend on the machine.
 const MACHINE_MEMORY: &str = "1TiB";
 const STATE_DIR: &str = "state";
+/// The environment variable that selects the directory for temporary files.
+pub const TEMP_DIR_VARIABLE: &str = if cfg!(windows) { "TMP" } else { "TMPDIR" };
 
 /// Returns the repository root, which contains the shipped configurations.
 pub fn project_dir() -> &'static Path {
@@ -204,13 +206,13 @@ impl TestSandbox {
     /// Sends a node a signal.
     #[track_caller]
     pub fn signal(&self, id: &str, signal: Signal) {
-        kill_process(to_pid(self.pid(id)), signal).unwrap();
+        signal.send(self.pid(id));
     }
 
-    /// Kills a node with SIGKILL and waits until it has exited.
+    /// Kills a node and waits until it has exited.
     #[track_caller]
     pub fn kill(&self, id: &str) {
-        self.signal(id, Signal::KILL);
+        self.signal(id, Signal::Kill);
         eventually("the killed node exits", || (!self.running_nodes().contains(&id.to_owned())).then_some(()));
     }
 
@@ -237,7 +239,7 @@ impl Drop for TestSandbox {
             // A locked directory has a live owner. A node that is still starting will write its process id shortly.
             while is_locked(&config, id) && start.elapsed() < TIMEOUT {
                 if let Some(owner) = local_pid(&config, id) {
-                    let _ = kill_process(to_pid(owner), Signal::KILL);
+                    let _ = os::Process::open(owner).kill();
                 }
                 std::thread::sleep(POLL_INTERVAL);
             }
@@ -245,8 +247,43 @@ impl Drop for TestSandbox {
     }
 }
 
-fn to_pid(id: u32) -> Pid {
-    Pid::from_raw(i32::try_from(id).unwrap()).unwrap()
+/// A signal for another process.
+#[derive(Debug, Clone, Copy)]
+pub enum Signal {
+    Kill,
+    Terminate,
+    Pause,
+    Resume,
+    /// Ctrl-C. Unix only: Windows would send it to every process of the console, including the tests.
+    Interrupt,
+    /// The terminal was closed. Unix only, for the same reason.
+    Hangup,
+}
+
+impl Signal {
+    /// Sends the signal to a process.
+    #[track_caller]
+    pub fn send(self, pid: u32) {
+        let process = os::Process::open(pid);
+        match self {
+            Signal::Kill => process.kill().unwrap(),
+            Signal::Terminate => process.terminate().unwrap(),
+            Signal::Pause => process.pause(true).unwrap(),
+            Signal::Resume => process.pause(false).unwrap(),
+            #[cfg(unix)]
+            Signal::Interrupt => send_posix_signal(pid, rustix::process::Signal::INT),
+            #[cfg(unix)]
+            Signal::Hangup => send_posix_signal(pid, rustix::process::Signal::HUP),
+            #[cfg(windows)]
+            Signal::Interrupt | Signal::Hangup => panic!("Windows cannot send {self:?} to one process"),
+        }
+    }
+}
+
+#[cfg(unix)]
+fn send_posix_signal(pid: u32, signal: rustix::process::Signal) {
+    let pid = rustix::process::Pid::from_raw(pid.cast_signed()).unwrap();
+    rustix::process::kill_process(pid, signal).unwrap();
 }
 
 /// Returns a field of Linux's `/proc/PID/status` in bytes, such as `VmHWM` (peak resident memory).
@@ -330,13 +367,13 @@ impl Process {
 
     /// Sends the process a signal.
     pub fn signal(&self, signal: Signal) {
-        kill_process(Pid::from_child(&self.child), signal).unwrap();
+        signal.send(self.child.id());
     }
 
-    /// Sends SIGTERM and waits for the process to exit.
+    /// Requests a graceful shutdown and waits for the process to exit.
     #[track_caller]
     pub fn terminate(self) -> ProcessOutput {
-        self.signal(Signal::TERM);
+        self.signal(Signal::Terminate);
         self.wait()
     }
 
@@ -390,12 +427,13 @@ impl ProcessOutput {
         String::from_utf8(self.stdout.clone()).unwrap()
     }
 
-    /// Asserts the exit code, and that stderr contains each of `patterns`.
+    /// Asserts the exit code, and that stderr contains each of `patterns`. Their paths may use `/` on every system.
     #[track_caller]
     pub fn assert_exit(&self, code: i32, patterns: &[&str]) {
         assert_eq!(self.code, Some(code), "{self}");
+        let stderr = with_slashes(&self.stderr);
         for pattern in patterns {
-            assert!(self.stderr.contains(pattern), "{pattern:?} not found in the stderr of {self}");
+            assert!(stderr.contains(&with_slashes(pattern)), "{pattern:?} not found in the stderr of {self}");
         }
     }
 }
@@ -406,6 +444,11 @@ impl std::fmt::Display for ProcessOutput {
         let preview = String::from_utf8_lossy(&stdout[..stdout.len().min(2000)]);
         write!(f, "`overlay {label}`: code {code:?} after {elapsed:?}, {} bytes: {preview}\n{stderr}", stdout.len())
     }
+}
+
+/// Replaces the system's path separators with `/`.
+pub fn with_slashes(text: &str) -> String {
+    text.replace(MAIN_SEPARATOR, "/")
 }
 
 /// Gives children the default SIGHUP action, also if the tests run under `nohup`.

@@ -86,6 +86,7 @@ const TABLE: &str = "restoring_fire";
 /// - The bytes that all six nodes write to disk, excluding the partition's Parquet files. Each stores the proposal and
 ///   the commit in both copies of its journal.
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "reads /proc")]
 fn append_to_a_large_table_costs_at_most_64_kib_per_node() {
     let template = template_cluster();
     let state_dir = tempfile::tempdir().unwrap();

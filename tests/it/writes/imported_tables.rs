@@ -417,8 +417,8 @@ async fn exported_files_are_byte_identical() {
 }
 
 /// Each version adds a day. No result may be older than the version that was acknowledged when its query started.
-#[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(windows, ignore = "needs the host cache")]
 async fn host_cache_never_returns_stale_version() {
     let cluster = crate::queries::host_cache::start_with_host_cache().await;
     let cache = overlay_node::query::host_cache::open(&crate::support::cluster::parse_config(&cluster.config_json))

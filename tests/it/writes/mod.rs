@@ -15,7 +15,6 @@
 //! - `simulation`: writes under random faults, checked against a model. `simulated_table` provides its rows.
 //! - `majority_faults`: the same model on three nodes, under splits, power cuts, wrong clocks and disk faults.
 
-#[cfg(target_os = "linux")]
 pub mod append_cost;
 pub mod compaction;
 pub mod disks;
