@@ -17,18 +17,10 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        # If an experimental platform fails, the release lacks its files.
-        include:
-          - { runner: ubuntu-24.04, experimental: false }
-          - { runner: ubuntu-24.04-arm, experimental: true }
-          - { runner: macos-15, experimental: true }
-          - { runner: windows-2025, experimental: true }
+        runner: [ubuntu-24.04, ubuntu-24.04-arm, macos-15, windows-2025]
     runs-on: ${{ matrix.runner }}
-    continue-on-error: ${{ matrix.experimental }}
     timeout-minutes: 240
     steps:
-      - name: Keep the line endings of embedded files
-        run: git config --global core.autocrlf false
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
@@ -68,7 +60,7 @@ jobs:
           # Every platform builds the same wheel of the client, and only one may upload it.
           path: |
             target/packages/overlay*
-            ${{ matrix.experimental && '!target/packages/overlay_client-*' || '' }}
+            ${{ matrix.runner != 'ubuntu-24.04' && '!target/packages/overlay_client-*' || '' }}
           if-no-files-found: error
 
   release:
