@@ -2,6 +2,7 @@
 //!
 //! Dropping a [`Sandbox`] kills the processes and removes the directory, unless [`Sandbox::keep`] was called.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -175,7 +176,8 @@ impl Sandbox {
         for id in &ids {
             self.spawn(id)?;
         }
-        let status = self.wait_for_replicas().await?;
+        self.wait_for_replicas().await?;
+        let status = self.wait_for_status("the Leader", Sandbox::leader_address, misplaced_partition).await?;
         let with_data = status.members.iter().filter(|member| member.partitions > 0);
         self.data_nodes = with_data.map(|member| member.process_id.clone()).collect();
         Ok(status)
@@ -376,6 +378,17 @@ fn first_day(days: u32) -> Date {
     let first_team_days = i64::from((days / 3).min(FIRST_TEAM_DAYS_MAX));
     Date::from_unix_seconds(second_team_start.unix_seconds() - first_team_days * DAY_SECONDS)
         .expect("the date is in 2020")
+}
+
+/// Describes a partition that is not on exactly its target nodes. If a node starts later than `repair_after_s`, others
+/// hold its replicas until it has taken them over.
+fn misplaced_partition(status: &NodeStatus) -> Option<String> {
+    for PartitionStatus { date, replica_nodes, target_nodes, .. } in &status.partitions {
+        if BTreeSet::from_iter(replica_nodes) != BTreeSet::from_iter(target_nodes) {
+            return Some(format!("a replica of {date} is still moving"));
+        }
+    }
+    None
 }
 
 fn base_config(directory: &Path, dataset_root: &Path) -> Value {
