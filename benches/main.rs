@@ -7,8 +7,6 @@
 //! - with `OVERLAY_BENCH_LARGE=1`, a generated dataset of about 30 million rows, which is too large for the CPU caches.
 //!   It is kept in `target/`, needs about 6 GB and takes a few minutes to create.
 
-#![allow(clippy::disallowed_methods)]
-
 mod arrow_to_parquet;
 mod csv_to_arrow;
 mod data;

@@ -20,10 +20,10 @@ from launcher import wait_until
 DATABASE = "sensors"
 
 
-def post(url, body, headers={}):
+def post(url, body, headers={}, timeout=120):
     """Sends a request, and returns the status and the body of the response, also if it is an error."""
     try:
-        response = urllib.request.urlopen(urllib.request.Request(url, body, headers, method="POST"), timeout=120)
+        response = urllib.request.urlopen(urllib.request.Request(url, body, headers, method="POST"), timeout=timeout)
     except urllib.request.HTTPError as error:
         response = error
     with response:
