@@ -7,13 +7,13 @@ run_steps() {
     step format cargo fmt --all --check
     step documentation check_links
     step book build_book
-    step other-systems noting_skips .ci/other-systems
-    # These mostly download and unpack, so they run beside the build.
+    # These are short, or mostly download and unpack, so they run beside the build.
     background lock-file check_lock_file
     background workflows check_workflows
     background web-types check_web
     background test-tools install_test_tools
     background python-packages need_python_packages
+    background other-systems other_systems
     # Clippy compiles the workspace's crates, because a separate `cargo clippy` would check all dependencies again. A crate with a
     # warning fails to build, so it is never cached.
     RUSTC_WORKSPACE_WRAPPER=$(rustc --print sysroot)/bin/clippy-driver
@@ -21,8 +21,9 @@ run_steps() {
     required build cargo test --locked --workspace --no-run
     finish
     step single-crates single_crates
-    step demo readme_command cargo run -- demo
-    step readme isolated python3 .ci/docs.py clone README.md "$target"
+    step windows-rules tests/windows_rules/run --self-test
+    step demo with_windows_rules readme_command cargo run -- demo
+    step readme with_windows_rules isolated python3 .ci/docs.py clone README.md "$target"
 
     # The Rust tests run beside the following steps, so that one side uses the cores while the other waits.
     background tests readme_command cargo test --workspace
@@ -31,34 +32,34 @@ run_steps() {
 
     # The steps in the foreground may use the default port. The three in the background do not, and mostly wait for timeouts.
     background two-hosts with_namespaces tests/two_hosts.sh "$target/debug"
-    step quickstart python3 .ci/docs.py run docs/quickstart.md "$target/debug"
+    step quickstart with_windows_rules python3 .ci/docs.py run docs/quickstart.md "$target/debug"
     step sensors python3 .ci/docs.py run docs/analyse/sensors.md "$target/debug"
     step corrections python3 .ci/docs.py run docs/analyse/corrections.md "$target/debug"
-    step delta-export marked_tests delta-export
+    step delta-export with_windows_rules marked_tests delta-export
     step alerts alerts
     step unmarked with_any_data unmarked_tests
     finish two-hosts
 
-    background retention marked_tests backup -k retention
-    step operations marked_tests operations
-    step acme acme
+    background retention with_windows_rules marked_tests backup -k retention
+    step operations with_windows_rules marked_tests operations
+    step acme with_windows_rules acme
     step declared marked_tests declared
     finish retention
 
-    background backup marked_tests backup -k 'not retention'
+    background backup with_windows_rules marked_tests backup -k 'not retention'
     step samples with_real_data marked_tests samples
     step air-quality with_real_data marked_tests air-quality
     finish backup
 
-    step labs python3 .ci/docs.py run docs/teach/{labs,lab_routing,lab_chunking,lab_fairness,lab_failure,lab_split}.md "$target/debug"
+    step labs with_windows_rules python3 .ci/docs.py run docs/teach/{labs,lab_routing,lab_chunking,lab_fairness,lab_failure,lab_split}.md "$target/debug"
     step network-guide network_guide
     step postgresql-port with_any_data with OVERLAY_CLIENTS='psql psycopg2 psycopg3' marked_tests postgresql-port
 
     # These use free ports, so a second one takes the place of the Rust tests when those end. The longest comes first.
     queued web-tests web_tests
     queued python with_any_data python_package
-    queued summaries marked_tests summaries
-    queued history marked_tests history
+    queued summaries with_windows_rules marked_tests summaries
+    queued history with_windows_rules marked_tests history
     queued collectors collectors
     queued mqtt mqtt
     queued sql-oracles with_oracles OVERLAY_STATEMENTS=0..300 ignored_tests 2 results_match_postgresql_and_duckdb
@@ -117,6 +118,9 @@ run_steps() {
     slow containers with_namespaces with_release containers
     slow packages with_namespaces packages
     slow arm arm
+    slow wine with_real_data under_wine marked_tests wine
+    slow wine-units under_wine system_unit_tests
+    slow macos link_for_macos
 }
 
 # Checks the rules of deny.toml.
@@ -155,6 +159,11 @@ isolated() {
     else
         "$@"
     fi
+}
+
+# Runs a command or a function of this file, and fails if Overlay does something with a file that Windows denies.
+with_windows_rules() {
+    tests/windows_rules/run bash .ci/run "$@"
 }
 
 with_namespaces() {
@@ -319,7 +328,7 @@ spark() {
 
 network_guide() {
     packaging/make --quick --out "$scratch/wheel" "$target/debug"
-    python3 .ci/docs.py run docs/network.md tests/network_guide.py "$scratch"/wheel/*.whl
+    with_windows_rules python3 .ci/docs.py run docs/network.md tests/network_guide.py "$scratch"/wheel/*.whl
 }
 
 alerts() {
@@ -440,4 +449,37 @@ arm() {
     apt_install gcc-aarch64-linux-gnu libc6-dev-arm64-cross qemu-user
     CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER=aarch64-linux-gnu-gcc cargo build --locked --profile "$profile" --target "$triple"
     tests/arm.sh "$target/$triple/${profile/#dev/debug}"
+}
+
+# Checks the one crate that has code for particular systems. Without blake3's assembly, that needs no C compiler for them.
+other_systems() {
+    need_standard_library "$windows"
+    need_standard_library "$macos"
+    cargo clippy --locked --package overlay-host --all-targets --features blake3/pure --target "$windows" --target "$macos" \
+        --target-dir "$target/other-systems" -- -Dwarnings
+}
+
+# Builds and packages the programs for Windows, and runs a command that tests them.
+under_wine() {
+    need_windows_toolchain
+    need_wine
+    cross cargo build --target "$windows"
+    export WINDOWS_BIN_DIR=$target/cross/$windows/debug
+    packaging/make --quick --target "$windows" --out "$scratch/$current-packages" "$WINDOWS_BIN_DIR"
+    start_wine
+    "$@"
+}
+
+system_unit_tests() {
+    cross cargo test --target "$windows" --lib --test contract --no-fail-fast \
+        --package=overlay{,-host,-config-file,-storage,-runtime,-transport,-client,-output,-export,-import,-ingest,-results,-node}
+}
+
+link_for_macos() {
+    need_macos_toolchain
+    # Nothing is run.
+    add_rustflag "$macos" -Copt-level=0
+    cross cargo-zigbuild build --target "$macos"
+    packaging/make --quick --target "$macos" --out "$scratch/$current-packages" "$target/cross/$macos/debug"
+    cross cargo-zigbuild test --target "$macos" --workspace --no-run
 }
