@@ -330,7 +330,7 @@ fn libraries_that_disable_tests_or_examples_have_none() {
         fs::read_to_string(path).unwrap_or_default()
     }
     let crates = fs::read_dir(project_dir().join("crates")).unwrap().map(|entry| entry.unwrap().path());
-    for directory in crates.chain([project_dir().to_owned()]) {
+    for directory in crates.filter(|path| path.is_dir()).chain([project_dir().to_owned()]) {
         let manifest = fs::read_to_string(directory.join("Cargo.toml")).unwrap();
         let Some((_, rest)) = manifest.split_once("\n[lib]\n") else { continue };
         let settings: Vec<&str> = rest.lines().take_while(|line| !line.is_empty()).collect();
