@@ -22,10 +22,10 @@ pub fn replace(path: &Path, content: &[u8], access: Access) -> io::Result<()> {
     replacement.commit()
 }
 
-/// Who may access a [`Replacement`].
+/// Selects the permissions of a [`Replacement`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Access {
-    /// The same users as for any new file in its directory.
+    /// Applies the default permissions for new files in its directory.
     Default,
     /// Like `Default`, but a private file stays private. On Unix, an existing file keeps its mode, and its owner if this
     /// user may assign it.
