@@ -1,16 +1,16 @@
-//! The location and size limits of a node's log, and a reader that tails it.
+//! The location and size limits of a node's log, its writer, and a reader that tails it.
 //!
 //! The log is a chain of files. The node writes to `ID.log`; when that is full it becomes `ID.log.1`, the previous
 //! `ID.log.1` becomes `ID.log.2`, and so on. A reader keeps its file open and finds the next one by locating its own in
 //! the chain, so it neither loses nor repeats a line across a rotation. A reader that falls behind by more than the
 //! retained files reports the gap and continues with the oldest file.
 
-use std::fs::File;
-use std::io::{self, Read, Seek, SeekFrom};
+use std::fs::{self, File};
+use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 
 use overlay_core::NodeId;
-use overlay_host::files::file_identity;
+use overlay_host::files::{self, file_identity};
 
 /// The log directory, relative to the working directory.
 pub const LOG_DIR: &str = "logs";
@@ -31,6 +31,67 @@ const BLOCK_BYTES: usize = 64 << 10;
 /// Returns the path of a node's log, relative to the working directory.
 pub fn log_path(id: &NodeId) -> PathBuf {
     Path::new(LOG_DIR).join(format!("{id}.log"))
+}
+
+/// Appends to a log. The bytes of one `write` are never divided between files.
+pub struct LogWriter {
+    path: PathBuf,
+    bytes_max: u64,
+    file: Option<File>,
+}
+
+impl LogWriter {
+    /// Opens a log that is rotated once it exceeds `bytes_max`. If that fails, as on a full disk, each write tries again.
+    pub fn new(path: &Path, bytes_max: usize) -> LogWriter {
+        LogWriter { path: path.to_owned(), bytes_max: bytes_max as u64, file: open_for_append(path).ok() }
+    }
+
+    fn rotate(&self) -> io::Result<()> {
+        // On Windows, a deleted file may keep its name until a reader closes it, so the oldest gets an unused one.
+        let expired = rotated_path(&self.path, fastrand::usize(ROTATED_FILES_MAX + 1..));
+        if rename_if_exists(&rotated_path(&self.path, ROTATED_FILES_MAX), &expired)? {
+            fs::remove_file(expired)?;
+        }
+        for age in (0..ROTATED_FILES_MAX).rev() {
+            rename_if_exists(&rotated_path(&self.path, age), &rotated_path(&self.path, age + 1))?;
+        }
+        Ok(())
+    }
+}
+
+impl Write for LogWriter {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let mut file = match self.file.take() {
+            Some(file) => file,
+            None => open_for_append(&self.path)?,
+        };
+        if file.metadata()?.len() > self.bytes_max {
+            drop(file);
+            // The size stays bounded even if another program prevents the rotation.
+            self.rotate().or_else(|_| files::truncate(&self.path, 0))?;
+            file = open_for_append(&self.path)?;
+        }
+        self.file.insert(file).write_all(bytes)?;
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+fn open_for_append(path: &Path) -> io::Result<File> {
+    path.parent().map_or(Ok(()), fs::create_dir_all)?;
+    File::options().create(true).append(true).open(path)
+}
+
+/// Returns whether `from` existed.
+fn rename_if_exists(from: &Path, to: &Path) -> io::Result<bool> {
+    match files::rename(from, to) {
+        Ok(()) => Ok(true),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+        Err(error) => Err(error),
+    }
 }
 
 /// Reads complete lines, oldest first.

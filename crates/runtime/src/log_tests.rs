@@ -1,23 +1,11 @@
-use std::fs;
-use std::io::Write;
-
-use file_rotate::compression::Compression;
-use file_rotate::suffix::AppendCount;
-use file_rotate::{ContentLimit, FileRotate};
-
 use super::*;
-
-fn rotating_log(path: &Path, bytes: usize) -> FileRotate<AppendCount> {
-    let limit = ContentLimit::BytesSurpassed(bytes);
-    FileRotate::new(path, AppendCount::new(ROTATED_FILES_MAX), limit, Compression::None, None)
-}
 
 fn line(number: usize) -> String {
     format!("line {number} {}", "x".repeat(number * 7 % 40))
 }
 
 /// Writes one line in a single call, as the logger does.
-fn write(log: &mut FileRotate<AppendCount>, number: usize) {
+fn write(log: &mut LogWriter, number: usize) {
     log.write_all(format!("{}\n", line(number)).as_bytes()).unwrap();
 }
 
@@ -36,7 +24,7 @@ fn finds_last_lines_across_files() {
     for line_count in [0, 1, 2, 10, 100] {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("A.log");
-        let mut log = rotating_log(&path, 300);
+        let mut log = LogWriter::new(&path, 300);
         for number in 0..line_count {
             write(&mut log, number);
         }
@@ -61,7 +49,7 @@ fn reader_follows_rotations() {
         let mut random = fastrand::Rng::with_seed(seed);
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("A.log");
-        let mut log = rotating_log(&path, 400);
+        let mut log = LogWriter::new(&path, 400);
         write(&mut log, 0);
         let mut reader = LogReader::open(&path, 0).unwrap();
         let mut line_count = 1;
@@ -84,7 +72,7 @@ fn reader_follows_rotations() {
 fn reports_lines_lost_to_rotation() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("A.log");
-    let mut log = rotating_log(&path, 400);
+    let mut log = LogWriter::new(&path, 400);
     write(&mut log, 0);
     let mut reader = LogReader::open(&path, 1).unwrap();
     assert_eq!(read_all(&mut reader), [line(0)]);
@@ -127,4 +115,26 @@ fn limits_search_in_large_log() {
     let lines_read = read_all(&mut LogReader::open(&path, LINES_MAX).unwrap());
     assert!((4000..4200).contains(&lines_read.len()), "{}", lines_read.len());
     assert!(lines_read.iter().all(|line| line.len() == 1000), "no partial line is returned");
+}
+
+#[test]
+fn retains_a_bounded_number_of_files_although_some_are_deleted() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("A.log");
+    let mut log = LogWriter::new(&path, 1);
+    (0..3).for_each(|number| write(&mut log, number));
+    fs::remove_file(rotated_path(&path, 1)).unwrap();
+    (3..10).for_each(|number| write(&mut log, number));
+    assert_eq!(fs::read_dir(&directory).unwrap().count(), 1 + ROTATED_FILES_MAX);
+    assert_eq!(read_all(&mut LogReader::open(&path, 10).unwrap()), [6, 7, 8, 9].map(line));
+}
+
+#[test]
+fn truncates_a_full_log_that_cannot_be_rotated() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("A.log");
+    fs::create_dir(rotated_path(&path, ROTATED_FILES_MAX)).unwrap();
+    let mut log = LogWriter::new(&path, 1);
+    (0..2).for_each(|number| write(&mut log, number));
+    assert_eq!(read_all(&mut LogReader::open(&path, 10).unwrap()), [line(1)]);
 }

@@ -5,15 +5,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use file_rotate::compression::Compression;
-use file_rotate::suffix::AppendCount;
-use file_rotate::{ContentLimit, FileRotate};
 use overlay_core::NodeId;
 use overlay_host::os;
 use overlay_node::monitor::operator::CommandLine;
 use overlay_node::{DRAIN_MAX, Node};
 use overlay_runtime::environment::Environment;
-use overlay_runtime::log::{self, LOG_BYTES_MAX, ROTATED_FILES_MAX};
+use overlay_runtime::log::{self, LOG_BYTES_MAX, LogWriter};
 use overlay_runtime::state_format;
 use overlay_runtime::threads::{init_io_thread, io_threads};
 use tokio::runtime::Runtime;
@@ -240,9 +237,7 @@ fn init_logging(path: Option<&Path>) -> io::Result<()> {
     if let Some(directory) = path.parent() {
         std::fs::create_dir_all(directory)?;
     }
-    let suffixes = AppendCount::new(ROTATED_FILES_MAX);
-    let limit = ContentLimit::BytesSurpassed(LOG_BYTES_MAX);
-    let file = FileRotate::new(path, suffixes, limit, Compression::None, None);
+    let file = LogWriter::new(path, LOG_BYTES_MAX);
     subscriber.with_ansi(false).with_writer(std::sync::Mutex::new(SingleLineWriter(file))).init();
     Ok(())
 }

@@ -9,13 +9,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::mpsc::{self, SyncSender};
 
-use file_rotate::compression::Compression;
-use file_rotate::suffix::AppendCount;
-use file_rotate::{ContentLimit, FileRotate};
 use overlay_host::os;
 use overlay_membership::context::NodeContext;
 use overlay_results::query_log::{EndedQuery, Now, TEXT_BYTES_MAX};
-use overlay_runtime::log::{LOG_BYTES_MAX, ROTATED_FILES_MAX};
+use overlay_runtime::log::{LOG_BYTES_MAX, LogWriter};
 use serde_json::json;
 
 /// The name of the file in the node's state directory.
@@ -25,10 +22,9 @@ const PENDING_MAX: usize = 4096;
 
 /// Starts the thread that appends to `path`. It stops when the sender is dropped.
 pub fn start(node: &NodeContext, path: &Path) -> io::Result<SyncSender<EndedQuery>> {
-    // `FileRotate` does not report a file that it cannot open.
+    // The writer would report a wrong path only after the first query.
     File::options().create(true).append(true).open(path)?;
-    let limit = ContentLimit::BytesSurpassed(LOG_BYTES_MAX);
-    let mut file = FileRotate::new(path, AppendCount::new(ROTATED_FILES_MAX), limit, Compression::None, None);
+    let mut file = LogWriter::new(path, LOG_BYTES_MAX);
     let (sender, receiver) = mpsc::sync_channel(PENDING_MAX);
     let me = node.me().clone();
     let clock = Arc::clone(&node.clock);
