@@ -86,6 +86,11 @@ pub trait LookupTarget: fmt::Debug + Send + Sync {
     fn is_incremental(&self) -> bool {
         false
     }
+
+    /// Returns the memory to reserve for each row until all are loaded. A table of bounded size needs none.
+    fn row_bytes(&self) -> usize {
+        0
+    }
 }
 
 type SharedBuffer = Shared<BoxFuture<'static, Result<Arc<SeriesBuffer>, Arc<DataFusionError>>>>;
@@ -136,7 +141,7 @@ impl SeriesExec {
             let context = Arc::clone(context);
             let read = async move {
                 for (lookup, target) in lookups.iter().zip(operation.lookups()) {
-                    load(lookup.execute(0, Arc::clone(&context))?, target.as_ref()).await?;
+                    load(lookup.execute(0, Arc::clone(&context))?, target.as_ref(), &context).await?;
                 }
                 SeriesBuffer::read(children, inputs, context, threads, operation.may_spill()).await
             };
@@ -226,15 +231,22 @@ impl ExecutionPlan for SeriesExec {
     }
 }
 
-async fn load(mut rows: SendableRecordBatchStream, target: &dyn LookupTarget) -> Result<()> {
+async fn load(mut rows: SendableRecordBatchStream, target: &dyn LookupTarget, context: &TaskContext) -> Result<()> {
     if target.is_incremental() {
         while let Some(batch) = rows.try_next().await? {
             target.load(&batch)?;
         }
         return Ok(());
     }
-    let schema = rows.schema();
-    target.load(&concat_batches(&schema, &rows.try_collect::<Vec<_>>().await?)?)
+    let memory = MemoryConsumer::new(NAME).register(context.memory_pool());
+    let mut batches = Vec::new();
+    while let Some(batch) = rows.try_next().await? {
+        memory.try_grow(batch.num_rows() * target.row_bytes())?;
+        batches.push(batch);
+    }
+    let all = concat_batches(&rows.schema(), &batches)?;
+    drop(batches);
+    target.load(&all)
 }
 
 /// Concatenates batches until they have [`BATCH_ROWS`] rows. Scheduling and delivering a batch of one row would take as

@@ -1,5 +1,6 @@
 //! Holds the summaries that a node has used recently, and lists those whose files must be written again.
 
+use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 
@@ -26,6 +27,9 @@ const ZONE_BYTES_MAX: usize = 128 << 20;
 
 /// The bytes of layouts that wait to be written, on a large machine. A later scan reports an evicted one again.
 const OUTDATED_BYTES_MAX: usize = 64 << 20;
+
+/// The bytes of compared days on a large machine. A day of a hundred series takes a few kilobytes.
+const COMPARED_BYTES_MAX: usize = 64 << 20;
 
 /// The memory of an entry apart from its arrays.
 const ENTRY_BYTES: usize = 512;
@@ -63,12 +67,30 @@ impl Block {
     }
 }
 
+/// Identifies a [`ComparedDay`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ComparedDayId {
+    /// The days since 1970.
+    pub day: i64,
+    /// A hash of everything on which the result depends.
+    pub fingerprint: u64,
+}
+
+/// The result of comparing the series of a view on one day. Only that view knows its type.
+#[derive(Debug, Clone)]
+pub struct ComparedDay {
+    pub result: Arc<dyn Any + Send + Sync>,
+    /// The memory that `result` takes.
+    pub bytes: usize,
+}
+
 /// The summaries of one node.
 #[derive(Debug)]
 pub struct Summaries {
     pub(super) files: OnceLock<Arc<ReplicaStore>>,
     hours: Mutex<Blocks>,
     zones: Mutex<Blocks>,
+    compared: Mutex<Cache<ComparedDayId, ComparedDay>>,
     /// The blocks whose file is damaged, or has a coarser layout than this one.
     outdated: Mutex<Blocks>,
     /// The blocks whose segments are too short for a summary, and those that recurring boundaries would have made so.
@@ -90,6 +112,7 @@ impl Summaries {
             files: OnceLock::new(),
             hours: Blocks::new(hour_bytes_max),
             zones: Blocks::new(memory::scaled(ZONE_BYTES_MAX)),
+            compared: Cache::new(memory::scaled(COMPARED_BYTES_MAX)),
             outdated: Blocks::new(memory::scaled(OUTDATED_BYTES_MAX)),
             sparse: Mutex::default(),
             saturated: Mutex::default(),
@@ -141,6 +164,16 @@ impl Summaries {
         self.hours.lock().bytes + self.zones.lock().bytes
     }
 
+    /// Returns a cached result.
+    pub fn compared_day(&self, id: &ComparedDayId) -> Option<ComparedDay> {
+        self.compared.lock().get(id)
+    }
+
+    /// Caches a result, which must have been computed without missing partitions.
+    pub fn insert_compared_day(&self, id: ComparedDayId, result: ComparedDay) {
+        self.compared.lock().insert(id, result);
+    }
+
     pub(super) fn get(&self, id: &BlockId) -> Option<Arc<Block>> {
         self.cache(id).lock().get(id)
     }
@@ -166,35 +199,54 @@ impl Summaries {
     }
 }
 
-/// Blocks of a bounded total size. The least recently used one is evicted.
-#[derive(Debug, Default)]
-struct Blocks {
+/// A value in a [`Cache`].
+trait Entry: Clone {
+    fn entry_bytes(&self) -> usize;
+}
+
+impl Entry for Arc<Block> {
+    fn entry_bytes(&self) -> usize {
+        self.memory_bytes()
+    }
+}
+
+impl Entry for ComparedDay {
+    fn entry_bytes(&self) -> usize {
+        ENTRY_BYTES + self.bytes
+    }
+}
+
+type Blocks = Cache<BlockId, Arc<Block>>;
+
+/// Values of a bounded total size. The least recently used one is evicted.
+#[derive(Debug)]
+struct Cache<K, V> {
     bytes_max: usize,
     bytes: usize,
-    /// Each block, with its key in `by_use`.
-    entries: BTreeMap<BlockId, (Arc<Block>, u64)>,
-    by_use: BTreeMap<u64, BlockId>,
+    /// Each value, with its key in `by_use`.
+    entries: BTreeMap<K, (V, u64)>,
+    by_use: BTreeMap<u64, K>,
     uses: u64,
 }
 
-impl Blocks {
-    fn new(bytes_max: usize) -> Mutex<Blocks> {
-        Mutex::new(Blocks { bytes_max, ..Blocks::default() })
+impl<K: Ord + Copy, V: Entry> Cache<K, V> {
+    fn new(bytes_max: usize) -> Mutex<Cache<K, V>> {
+        Mutex::new(Cache { bytes_max, bytes: 0, entries: BTreeMap::new(), by_use: BTreeMap::new(), uses: 0 })
     }
 
-    fn get(&mut self, id: &BlockId) -> Option<Arc<Block>> {
-        let (block, last_use) = self.entries.get_mut(id)?;
+    fn get(&mut self, id: &K) -> Option<V> {
+        let (value, last_use) = self.entries.get_mut(id)?;
         self.uses += 1;
         self.by_use.remove(&std::mem::replace(last_use, self.uses));
         self.by_use.insert(self.uses, *id);
-        Some(Arc::clone(block))
+        Some(value.clone())
     }
 
-    fn insert(&mut self, id: BlockId, block: Arc<Block>) {
+    fn insert(&mut self, id: K, value: V) {
         self.remove(&id);
         self.uses += 1;
-        self.bytes += block.memory_bytes();
-        self.entries.insert(id, (block, self.uses));
+        self.bytes += value.entry_bytes();
+        self.entries.insert(id, (value, self.uses));
         self.by_use.insert(self.uses, id);
         while self.bytes > self.bytes_max
             && let Some((_, oldest)) = self.by_use.pop_first()
@@ -203,10 +255,27 @@ impl Blocks {
         }
     }
 
-    fn remove(&mut self, id: &BlockId) -> Option<Arc<Block>> {
-        let (block, last_use) = self.entries.remove(id)?;
+    fn remove(&mut self, id: &K) -> Option<V> {
+        let (value, last_use) = self.entries.remove(id)?;
         self.by_use.remove(&last_use);
-        self.bytes -= block.memory_bytes();
-        Some(block)
+        self.bytes -= value.entry_bytes();
+        Some(value)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn least_recently_used_compared_day_is_evicted_at_the_limit() {
+        let summaries = Summaries::default();
+        let half = ComparedDay { result: Arc::new(()), bytes: memory::scaled(COMPARED_BYTES_MAX) / 2 - ENTRY_BYTES };
+        let ids = [0, 1, 2].map(|fingerprint| ComparedDayId { day: 0, fingerprint });
+        summaries.insert_compared_day(ids[0], half.clone());
+        summaries.insert_compared_day(ids[1], half.clone());
+        assert!(summaries.compared_day(&ids[0]).is_some());
+        summaries.insert_compared_day(ids[2], half);
+        assert_eq!(ids.map(|id| summaries.compared_day(&id).is_some()), [true, false, true]);
     }
 }

@@ -63,6 +63,10 @@ impl OverlayTable {
         &self.pinned
     }
 
+    pub(super) fn context(&self) -> &Arc<QueryContext> {
+        &self.context
+    }
+
     /// Returns whether every node can evaluate the filter: it depends only on the current row and can be serialized.
     pub(crate) fn is_pushable(&self, filter: &Expr) -> bool {
         let needs_context = |expr: &Expr| {

@@ -4,6 +4,7 @@
 //! The translation may be weaker than the condition, which is therefore applied to the view's rows too.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::sync::Arc;
 
 use arrow::datatypes::SchemaRef;
@@ -36,6 +37,7 @@ use overlay_engine::series::reduction::{Margins, Normalizer, Reducer, ReductionI
 use overlay_sql::time_ranges::{IN_LIST_LEN_MAX, to_time_ranges};
 use overlay_sql::walk::{Walk, any_node};
 
+use crate::tables::comparison::{Comparison, Pass};
 use crate::tables::provider::OverlayTable;
 use crate::tables::string_in_list::matching_strings;
 
@@ -47,6 +49,8 @@ pub struct SeriesView {
     pub reducer: Arc<dyn Reducer>,
     /// The other tables that the expressions use. The functions that do so must be volatile.
     pub lookups: Vec<Lookup>,
+    /// The comparison of all series whose results the reducer uses, if any.
+    pub comparison: Option<Box<Comparison>>,
 }
 
 /// The rows that a view reads from one table, which must have a time column. Expressions are not coerced.
@@ -140,6 +144,48 @@ impl SeriesScan {
     fn copied(&self, column: &str) -> Option<&Expr> {
         self.copied.iter().find_map(|(name, expr)| (*name == column).then_some(expr))
     }
+
+    /// Returns a range of Unix times that has the rows of the table that meet `filters`, apart from the look-back.
+    fn selected_times(&self, filters: &[Expr]) -> Range<i64> {
+        let Some(time) = time_column(&self.table.pinned().schema) else { return ALL_TIMES };
+        let times = filters.iter().map(|filter| time_range(filter, &time.name)).fold(ALL_TIMES, intersection);
+        times.start.saturating_add(self.look_back_s)..times.end
+    }
+}
+
+const ALL_TIMES: Range<i64> = i64::MIN..i64::MAX;
+
+/// Returns a range of Unix times outside of which the column `time` cannot meet `filter`.
+fn time_range(filter: &Expr, time: &str) -> Range<i64> {
+    let Expr::BinaryExpr(BinaryExpr { left, op, right }) = filter else { return ALL_TIMES };
+    let is_time = left.try_as_col().is_some_and(|column| column.name == time);
+    let seconds = if is_time { literal_seconds(right) } else { None };
+    match (op, seconds) {
+        (Operator::And, _) => intersection(time_range(left, time), time_range(right, time)),
+        (Operator::Or, _) => hull(time_range(left, time), time_range(right, time)),
+        (Operator::Gt | Operator::GtEq, Some(seconds)) => seconds..i64::MAX,
+        (Operator::Lt | Operator::LtEq, Some(seconds)) => i64::MIN..seconds.saturating_add(1),
+        _ => ALL_TIMES,
+    }
+}
+
+fn intersection(a: Range<i64>, b: Range<i64>) -> Range<i64> {
+    a.start.max(b.start)..a.end.min(b.end)
+}
+
+fn hull(a: Range<i64>, b: Range<i64>) -> Range<i64> {
+    a.start.min(b.start)..a.end.max(b.end)
+}
+
+/// Converts a constant time or date to Unix seconds, rounding down.
+fn literal_seconds(constant: &Expr) -> Option<i64> {
+    let constant = constant.as_literal()?.to_array().ok()?;
+    let key = ordered::keys(&constant)?.iter().next()??;
+    Some(unix_seconds(key, constant.data_type()))
+}
+
+fn instant(unix_s: i64) -> ScalarValue {
+    ScalarValue::TimestampSecond(Some(unix_s), Some("UTC".into()))
 }
 
 /// Applies `inspect` to the view that `scan` reads, if it reads one.
@@ -253,6 +299,17 @@ fn plan_scan(
     Ok((plan, input))
 }
 
+/// Plans the rows that one pass compares. Returns `None` if there can be none.
+fn plan_pass(comparison: &Comparison, pass: &Pass, state: &dyn Session) -> Result<Option<Arc<dyn ExecutionPlan>>> {
+    let Comparison { input, schema, .. } = comparison;
+    let time = time_column(schema).ok_or_else(|| internal_datafusion_err!("the comparison has no time column"))?;
+    let mut filters = comparison.conditions.clone();
+    filters.push(ident(&time.name).gt_eq(lit(instant(pass.times.start))));
+    filters.push(ident(&time.name).lt_eq(lit(instant(pass.times.end - 1))));
+    let view = SeriesViewProvider { parts: Vec::new(), schema: schema.clone() };
+    view.plan_part(input, Arc::clone(schema.arrow()), &filters, state)
+}
+
 /// Translates conditions on a view to the table of one scan.
 struct Translator<'a> {
     schema: &'a TableSchema,
@@ -346,8 +403,7 @@ impl Translator<'_> {
         let view_time = time_column(self.schema)?;
         let table_time = time_column(&self.scan.table.pinned().schema)?;
         column.try_as_col().filter(|column| column.name == view_time.name)?;
-        let constant = constant.as_literal()?.to_array().ok()?;
-        let seconds = unix_seconds(ordered::keys(&constant)?.iter().next()??, constant.data_type());
+        let seconds = literal_seconds(constant)?;
         let mut first = seconds.checked_sub(self.scan.margin_s + self.scan.look_back_s)?;
         let mut last = seconds.checked_add(self.scan.margin_s)?;
         let mut until = Operator::LtEq;
@@ -357,9 +413,7 @@ impl Translator<'_> {
             last = last.checked_add(HOUR_S - last.rem_euclid(HOUR_S))?;
             until = Operator::Lt;
         }
-        let [first, last] = [first, last].map(|seconds| {
-            ScalarValue::TimestampSecond(Some(seconds), Some("UTC".into())).cast_to(&table_time.data_type).ok()
-        });
+        let [first, last] = [first, last].map(|seconds| instant(seconds).cast_to(&table_time.data_type).ok());
         let from = ident(&table_time.name).gt_eq(lit(first?));
         let to = binary_expr(ident(&table_time.name), until, lit(last?));
         match op {
@@ -399,9 +453,9 @@ impl SeriesViewProvider {
         state: &dyn Session,
     ) -> Result<Option<Arc<dyn ExecutionPlan>>> {
         let scan_filters = self.scan_filters(part, filters)?;
-        if scan_filters.iter().all(Option::is_none) {
-            return Ok(None);
-        }
+        let scans = part.scans.iter().zip(&scan_filters);
+        let times = scans.filter_map(|(scan, filters)| Some(scan.selected_times(filters.as_ref()?)));
+        let Some(times) = times.reduce(hull) else { return Ok(None) };
         let mut plans = Vec::new();
         let mut inputs = Vec::new();
         let mut lookups = Vec::new();
@@ -427,6 +481,13 @@ impl SeriesViewProvider {
                 state,
             )?);
             lookups.push(Arc::clone(target));
+        }
+        if let Some(comparison) = &part.comparison {
+            for pass in comparison.prepare(&times, state.runtime_env().memory_pool.memory_limit())? {
+                let Some(plan) = plan_pass(comparison, &pass, state)? else { continue };
+                lookup_plans.push(plan);
+                lookups.push(Arc::new(pass) as Arc<dyn LookupTarget>);
+            }
         }
         let margins = self.schema.time_column().and(Some(margins));
         let reduction = SeriesReduction { reducer: Arc::clone(&part.reducer), inputs, schema, lookups, margins };
