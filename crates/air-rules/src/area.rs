@@ -3,7 +3,7 @@
 /// An area is wide if more than a tenth of its sites are further than this from its centre.
 const RADIUS_KM_MAX: f64 = 50.0;
 /// The length of a degree of latitude on a sphere with the Earth's mean radius.
-const DEGREE_KM: f64 = 111.195;
+pub(crate) const DEGREE_KM: f64 = 111.195;
 
 /// Returns whether sites at these degrees north and east are too far apart to share their air.
 pub fn is_wide(positions: &[(f64, f64)]) -> bool {
@@ -12,18 +12,19 @@ pub fn is_wide(positions: &[(f64, f64)]) -> bool {
     }
     let latitude = median(positions.iter().map(|position| position.0).collect());
     let longitude = median(positions.iter().map(|position| position.1).collect());
-    let mut remote = 0;
-    for &(north, east) in positions {
-        // The Earth is flat enough at the distance that decides.
-        let east_degrees = (east - longitude + 180.0).rem_euclid(360.0) - 180.0;
-        let km = DEGREE_KM * (north - latitude).hypot(east_degrees * latitude.to_radians().cos());
-        remote += usize::from(km > RADIUS_KM_MAX);
-    }
-    remote * 10 > positions.len()
+    let remote = positions.iter().filter(|position| distance_km((latitude, longitude), **position) > RADIUS_KM_MAX);
+    remote.count() * 10 > positions.len()
+}
+
+/// Returns the distance between two positions in degrees north and east. It treats the Earth as flat, which suits a town.
+#[inline]
+pub fn distance_km(from: (f64, f64), to: (f64, f64)) -> f64 {
+    let east_degrees = (to.1 - from.1 + 180.0).rem_euclid(360.0) - 180.0;
+    DEGREE_KM * (to.0 - from.0).hypot(east_degrees * from.0.to_radians().cos())
 }
 
 /// Returns the median of at least one value.
-fn median(mut values: Vec<f64>) -> f64 {
+pub(crate) fn median(mut values: Vec<f64>) -> f64 {
     values.sort_by(f64::total_cmp);
     f64::midpoint(values[(values.len() - 1) / 2], values[values.len() / 2])
 }

@@ -119,6 +119,23 @@ pub static UNITED_KINGDOM: Index = Index {
     rate: band_number,
 };
 
+/// Returns the lowest DAQI of the band that Defra's triggers predict from two successive hours of particles, if any.
+///
+/// Both hours must reach the trigger, and the second must not be lower (COMEAP, Review of the UK Air Quality Index, 2011).
+/// The values have not been verified against Defra's table.
+pub fn uk_trigger(parameter: &str, [previous, newest]: [f64; 2], unit: Unit) -> Option<i32> {
+    let triggers = match parameter {
+        "PM2.5" => [(101.0, 10), (74.0, 7), (50.0, 4)],
+        "PM10" => [(177.0, 10), (107.0, 7), (68.0, 4)],
+        _ => return None,
+    };
+    let previous = unit.scale(previous, Unit::MICROGRAMS)?.round();
+    if unit.scale(newest, Unit::MICROGRAMS)?.round() < previous {
+        return None;
+    }
+    triggers.into_iter().find(|(trigger, _)| previous >= *trigger).map(|(_, index)| index)
+}
+
 /// The National Air Quality Index of India's Central Pollution Control Board, 2014.
 pub static INDIA: Index = Index {
     bands: &[
@@ -195,6 +212,13 @@ mod tests {
     fn aqhi_is_right_before_rounding() {
         let means = [[30.0, 15.0, 14.0], [40.0, 30.0, 35.0], [25.0, 10.0, 150.0]];
         assert_eq!(means.map(|means| format!("{:.3}", unrounded_aqhi(means))), ["3.484", "6.286", "9.428"]);
+    }
+
+    #[test]
+    fn a_trigger_needs_two_hours_that_do_not_fall() {
+        let hours = [[49.0, 200.0], [50.0, 50.0], [74.0, 200.0], [160.0, 180.0], [180.0, 160.0]];
+        let indices = hours.map(|hours| uk_trigger("PM2.5", hours, Unit::MICROGRAMS));
+        assert_eq!(indices, [None, Some(4), Some(7), Some(10), None]);
     }
 
     #[test]

@@ -4,8 +4,8 @@
 //! |---|---|
 //! | The meaning of a reading | [`names`], [`units`], [`kind`], [`source`], [`site_status`] |
 //! | From readings to hours and days | [`reading`], `gap_tally`, `cadence`, [`checks`], [`daily`] |
-//! | Rating the air | [`indices`], [`limits`], [`public_air`], [`area`], [`month`] |
-//! | Judging sensors | [`calibration`], [`health`], [`stuck`], [`silence`] |
+//! | Rating the air | [`indices`], [`limits`], [`warning`], [`public_air`], [`area`], [`month`] |
+//! | Judging sensors | [`calibration`], [`health`], [`neighbours`], [`stuck`], [`silence`] |
 //!
 //! # Examples
 //!
@@ -31,6 +31,7 @@ pub mod kind;
 pub mod limits;
 pub mod month;
 pub mod names;
+pub mod neighbours;
 pub mod public_air;
 pub mod reading;
 pub mod silence;
@@ -38,6 +39,7 @@ pub mod site_status;
 pub mod source;
 pub mod stuck;
 pub mod units;
+pub mod warning;
 
 /// The seconds of an hour.
 pub const HOUR_S: i64 = 3600;

@@ -2,31 +2,30 @@
 //!
 //! | Reader | Applies to | Rule | Effect |
 //! |---|---|---|---|
-//! | The check | particles | [`EqualReadings::is_stuck`] | The hour has no value. |
+//! | The check | pollutants | [`EqualReadings::is_stuck`] | The hour has no value. |
 //! | The alert `--stuck` | every parameter | hourly means are equal for the operator's period, and [`can_be_stuck`] | A message. |
-//! | Health | particles | the check has failed, or PM2.5 [`is_flat`] for days in polluted air | The sensor is listed. |
+//! | Health | pollutants | the check has failed, or PM2.5 [`is_flat`] for days in polluted air | The sensor is listed. |
 
 use crate::kind::Kind;
 
 /// The means of a constant differ by less than this, through rounding.
 pub const SPREAD_MAX: f64 = 1e-9;
 
-/// The concentration in µg/m³ up to which the check passes. Sensors send whole numbers, so clean air can be a constant
-/// 0 or 1 for days.
+/// The [level](EqualReadings::level) up to which the check passes.
 const STUCK_FLOOR: f64 = 1.0;
 /// The number of hours for which a value must be equal to be stuck. Half of them need a reading.
 const STUCK_HOURS: i64 = 24;
-/// Above this concentration in µg/m³, [`HIGH_STUCK_HOURS`] suffice if they average [`HIGH_STUCK_READINGS`] that are a
+/// Above this level, [`HIGH_STUCK_HOURS`] suffice if they average [`HIGH_STUCK_READINGS`] that are a
 /// minute apart. Hourly whole numbers can repeat in real smoke.
 const HIGH_STUCK_FLOOR: f64 = 100.0;
 const HIGH_STUCK_HOURS: i64 = 3;
 const HIGH_STUCK_READINGS: usize = 4;
 
-/// Successive readings of particles that have one value.
+/// Successive readings of a pollutant that have one value.
 #[derive(Debug, Clone, Copy)]
 pub struct EqualReadings {
-    /// The value in µg/m³.
-    pub micrograms: f64,
+    /// The value, in multiples of the highest that clean air can repeat for days. For particles, that is 1 µg/m³.
+    pub level: f64,
     /// The hours from the first reading to the last, including both.
     pub span_hours: i64,
     /// The hours that have a reading.
@@ -40,7 +39,7 @@ impl EqualReadings {
     pub fn is_stuck(&self) -> bool {
         let is_long = self.span_hours >= STUCK_HOURS && 2 * self.hours >= STUCK_HOURS;
         let is_dense = self.hours >= HIGH_STUCK_HOURS && self.readings >= HIGH_STUCK_READINGS * self.hours as usize;
-        (is_long && self.micrograms > STUCK_FLOOR) || (is_dense && self.micrograms > HIGH_STUCK_FLOOR)
+        (is_long && self.level > STUCK_FLOOR) || (is_dense && self.level > HIGH_STUCK_FLOOR)
     }
 }
 
@@ -69,7 +68,7 @@ mod tests {
 
     #[test]
     fn the_check_needs_a_day_unless_many_readings_are_high() {
-        for (micrograms, span_hours, hours, readings, is_stuck) in [
+        for (level, span_hours, hours, readings, is_stuck) in [
             (1.1, 24, 12, 12, true),
             (1.0, 24, 12, 12, false),
             (1.1, 23, 12, 12, false),
@@ -79,7 +78,7 @@ mod tests {
             (101.0, 3, 2, 12, false),
             (101.0, 3, 3, 11, false),
         ] {
-            let equal = EqualReadings { micrograms, span_hours, hours, readings };
+            let equal = EqualReadings { level, span_hours, hours, readings };
             assert_eq!(equal.is_stuck(), is_stuck, "{equal:?}");
         }
     }

@@ -249,6 +249,11 @@ pub fn convert(parameter: &str, value: f64, from: Unit, to: Unit, celsius: Optio
     Ok(value * from.size / to.size * if from.is_by_volume { density } else { density.recip() })
 }
 
+/// Returns the size of a unit in µg/m³ at 25 °C, or `None` if it is not a concentration of the parameter.
+pub(crate) fn size_in_micrograms(parameter: &str, unit: &str) -> Option<f64> {
+    convert(parameter, 1.0, unit.parse().ok()?, Unit::MICROGRAMS, Some(25.0)).ok()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

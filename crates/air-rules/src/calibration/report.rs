@@ -4,18 +4,26 @@ use overlay_core::Date;
 use overlay_core::plural::plural;
 use serde::{Deserialize, Serialize};
 
+use super::model::Instrument;
+use super::outliers;
 use super::statistics::{ClockShift, Fit, FitError, Metrics, Pair, Series, Spread, daily_means, range};
 use super::targets::{Interval, Targets};
+use super::uncertainty::Errors;
 use crate::{DAY_S, HOUR_S};
 
 /// The minimum number of pairs for a fit, and for its test: twice the number of coefficients.
 pub const PAIRS_MIN: usize = 6;
+/// The distance beyond which a reference may measure other air. It is the largest extent of the neighbourhood scale, on
+/// which most monitors represent the air (40 CFR 58, appendix D, 1.2).
+pub const FAR_KM: f64 = 4.0;
 /// The pairs of the 30 days that EPA asks for, if 75% of their hours are complete.
 const PAIRS_ADVISED: usize = 540;
 /// The minimum number of days that are evaluated. A line passes through any two.
 const DAYS_MIN: usize = 3;
 /// The R² below which the sensor explains less of the reference than it leaves unexplained.
 const WEAK_R2: f64 = 0.5;
+/// The slope of PM2.5 below which the sensor has failed in most hours. Working ones read at most a few times too high.
+pub(super) const PM25_SLOPE_MIN: f64 = 0.1;
 /// The difference between two errors that is due to rounding.
 const RMSE_TOLERANCE: f64 = 1e-9;
 
@@ -40,10 +48,14 @@ pub struct SiteReport {
     pub from_utc: String,
     pub test_from_utc: String,
     pub to_utc: String,
-    /// The model of the pairs before `test_from_utc`, which the corrected values come from.
+    /// The model of the pairs before `test_from_utc`, which the corrected values come from, and `--apply` stores.
     pub tested_fit: Fit,
-    /// The model of all pairs, which `--apply` stores.
-    pub final_fit: Fit,
+    /// The interval of the corrected values; `None` if too few hours were tested.
+    pub errors: Option<Errors>,
+    /// The starts of the pairs that are left out of the fit or the test as [`outliers`], in seconds since 1970.
+    pub outliers: Vec<i64>,
+    #[serde(skip)]
+    pub instrument: Instrument,
     pub targets: Option<Targets>,
     pub evaluations: Vec<Evaluation>,
     pub clock_shift: Option<ClockShift>,
@@ -116,7 +128,10 @@ pub struct Sensor {
     pub unit: String,
     /// The seconds by which local standard time is ahead of UTC.
     pub offset_s: i64,
+    pub instrument: Instrument,
     pub raw: Series,
+    /// The values without a stored calibration.
+    pub baseline: Series,
     /// The final values, if any hour has a calibration. Otherwise it is empty.
     pub in_force: Series,
     /// The humidity of every hour of `raw`, if the model is to use it.
@@ -140,7 +155,11 @@ pub enum CompareError {
 impl Sensor {
     /// Returns the raw hours as a fit corrects them.
     pub fn corrected(&self, fit: &Fit) -> Series {
-        self.raw.iter().map(|(start, raw)| (*start, fit.apply(*raw, self.humidity.get(start).copied()))).collect()
+        let mut hours = self.raw.clone();
+        for (start, value) in &mut hours {
+            *value = fit.apply(self.instrument, *value, self.humidity.get(start).copied());
+        }
+        hours
     }
 
     /// Returns the hours that the reference has too.
@@ -186,7 +205,9 @@ impl SiteReport {
             test_from_utc: format_utc(test_from_s),
             to_utc: format_utc(tested[tested.len() - 1].utc_s + HOUR_S),
             tested_fit: Fit::new(fitted)?,
-            final_fit: Fit::new(&pairs)?,
+            errors: None,
+            outliers: [outlier_times(fitted), outlier_times(tested)].concat(),
+            instrument: sensor.instrument,
             targets: Targets::of(parameter, &sensor.unit),
             evaluations: Vec::new(),
             clock_shift: ClockShift::find(&sensor.raw, reference_hours),
@@ -197,10 +218,13 @@ impl SiteReport {
         };
         let corrected = sensor.corrected(&report.tested_fit);
         report.evaluate(Period::All, Values::Raw, &sensor.raw, reference_hours, sensor.offset_s);
-        let test_reference = since(reference_hours, test_from_s);
+        let test_values = report.pairs[split..].iter().map(|pair| (corrected[&pair.utc_s], pair.reference));
+        report.errors = Errors::new(test_values).map(Errors::widened);
+        let test_reference = report.tested_hours(reference_hours, test_from_s);
         let tests = [(Values::Raw, &sensor.raw), (Values::InForce, &sensor.in_force), (Values::Corrected, &corrected)];
         for (values, hours) in tests {
-            report.evaluate(Period::Test, values, &since(hours, test_from_s), &test_reference, sensor.offset_s);
+            let hours = report.tested_hours(hours, test_from_s);
+            report.evaluate(Period::Test, values, &hours, &test_reference, sensor.offset_s);
         }
         report.evaluations.sort_by_key(|evaluation| evaluation.interval == Interval::Day);
         report.refusal = report.find_refusal(sensor, &corrected, &test_reference);
@@ -211,6 +235,14 @@ impl SiteReport {
     /// Returns an evaluation, unless it has too few pairs.
     pub fn evaluation(&self, period: Period, values: Values, interval: Interval) -> Option<&Evaluation> {
         self.evaluations.iter().find(|row| (row.period, row.values, row.interval) == (period, values, interval))
+    }
+
+    fn tested_hours(&self, hours: &Series, test_from_s: i64) -> Series {
+        let mut tested = hours.clone().split_off(&test_from_s);
+        for start in &self.outliers {
+            tested.remove(start);
+        }
+        tested
     }
 
     /// Adds the metrics of the hours, and those of the days if the targets apply to days.
@@ -228,7 +260,11 @@ impl SiteReport {
     }
 
     fn find_refusal(&self, sensor: &Sensor, corrected: &Series, test_reference: &Series) -> Option<String> {
-        for (name, rival) in [("without a calibration", &sensor.raw), ("with the one in force", &sensor.in_force)] {
+        for (name, rival) in [
+            ("without a calibration", &sensor.raw),
+            ("with the one in force", &sensor.in_force),
+            ("with EPA's correction", &sensor.baseline),
+        ] {
             // The calibration in force may leave hours without a value, so both are judged on the same hours.
             let mut same_hours = corrected.clone();
             same_hours.retain(|start, _| rival.contains_key(start));
@@ -240,8 +276,11 @@ impl SiteReport {
             }
         }
         // Such a model can have a low error in clean air, but it would hide smoke.
-        if self.final_fit.slope <= 0.0 {
+        if self.tested_fit.slope <= 0.0 {
             return Some("the slope is not positive, so the sensor does not follow the reference".to_owned());
+        }
+        if sensor.instrument.curve.is_some() && self.tested_fit.slope < PM25_SLOPE_MIN {
+            return Some(format!("the slope is below {PM25_SLOPE_MIN}, so the fit would hide smoke"));
         }
         None
     }
@@ -256,6 +295,13 @@ impl SiteReport {
                 if hours > 0 { "later" } else { "earlier" }
             ));
         }
+        if let Some(first) = self.outliers.first() {
+            warnings.push(format!(
+                "the fit and the test leave out {} in which the sensor or the reference was far off, the first at {}",
+                plural(self.outliers.len(), "hour"),
+                format_utc(*first)
+            ));
+        }
         if self.pairs.len() < PAIRS_ADVISED {
             warnings.push(format!("only {} hours are paired; EPA asks for 30 days", self.pairs.len()));
         }
@@ -264,7 +310,7 @@ impl SiteReport {
         {
             warnings.push(format!("the targets apply to days, but the test has fewer than {DAYS_MIN} complete ones"));
         }
-        let (low, high) = range(self.pairs.iter().map(|pair| pair.reference));
+        let (low, high) = range(self.pairs[..self.tested_fit.pairs].iter().map(|pair| pair.reference));
         if self.targets.is_some_and(|targets| high - low < targets.span_min) {
             warnings.push(format!(
                 "the fitted range is narrow: the reference was only between {low:.2} and {high:.2} {}, so the fit may \
@@ -272,7 +318,9 @@ impl SiteReport {
                 self.unit
             ));
         }
-        let hours = self.evaluation(Period::All, Values::Raw, Interval::Hour);
+        // Outliers lower the R² of all hours, but do not affect the fit.
+        let period = if self.outliers.is_empty() { Period::All } else { Period::Test };
+        let hours = self.evaluation(period, Values::Raw, Interval::Hour);
         if let Some(r2) = hours.and_then(|hours| hours.metrics.r2)
             && r2 < WEAK_R2
         {
@@ -282,7 +330,7 @@ impl SiteReport {
     }
 }
 
-/// Compares the sensors with each other, raw and with the final fits of their `reports`.
+/// Compares the sensors with each other, raw and with the fits of their `reports`.
 pub fn precision(sensors: &[Sensor], reports: &[SiteReport]) -> Vec<Precision> {
     let Some(first) = sensors.first() else { return Vec::new() };
     if sensors.iter().any(|sensor| sensor.unit != first.unit) {
@@ -291,7 +339,7 @@ pub fn precision(sensors: &[Sensor], reports: &[SiteReport]) -> Vec<Precision> {
     let targets = reports.first().and_then(|report| report.targets);
     let raw: Vec<Series> = sensors.iter().map(|sensor| sensor.raw.clone()).collect();
     let corrected: Vec<Series> =
-        sensors.iter().zip(reports).map(|(sensor, report)| sensor.corrected(&report.final_fit)).collect();
+        sensors.iter().zip(reports).map(|(sensor, report)| sensor.corrected(&report.tested_fit)).collect();
     let mut rows = Vec::new();
     for (values, hours) in [(Values::Raw, raw), (Values::Corrected, corrected)] {
         let mut results = vec![(Interval::Hour, Spread::new(&hours))];
@@ -320,8 +368,9 @@ fn targets_for(targets: Option<Targets>, interval: Interval) -> Option<Targets> 
     targets.filter(|targets| targets.interval == interval)
 }
 
-fn since(series: &Series, start_s: i64) -> Series {
-    series.range(start_s..).map(|(start, value)| (*start, *value)).collect()
+fn outlier_times(pairs: &[Pair]) -> Vec<i64> {
+    let verdicts = outliers::find(pairs, &vec![1.0; pairs.len()]);
+    pairs.iter().zip(verdicts).filter(|(_, is_outlier)| *is_outlier).map(|(pair, _)| pair.utc_s).collect()
 }
 
 #[cfg(test)]
@@ -344,7 +393,7 @@ mod tests {
     #[test]
     fn fits_the_first_half_and_judges_particles_by_the_days_of_the_second() {
         let report = compare(&sensor(|hour| 2.0 * air(hour) + 6.0), None).unwrap();
-        assert_eq!((report.tested_fit.pairs, report.final_fit.pairs), (360, 720));
+        assert_eq!((report.tested_fit.pairs, report.pairs.len()), (360, 720));
         assert_eq!([&report.test_from_utc, &report.to_utc], ["1970-01-16T00:00:00Z", "1970-01-31T00:00:00Z"]);
         assert_eq!(report.evaluations[0].interval, Interval::Hour);
         assert_near(report.tested_fit.slope, 0.5);
@@ -370,9 +419,28 @@ mod tests {
     }
 
     #[test]
+    fn a_bad_hour_changes_neither_the_fit_nor_the_test() {
+        let report = compare(&sensor(|hour| if hour % 400 == 100 { 1680.0 } else { 2.0 * air(hour) }), None).unwrap();
+        assert_eq!(report.outliers, [100 * HOUR_S, 500 * HOUR_S]);
+        assert_near(report.tested_fit.slope, 0.5);
+        assert!(report.tested_fit.raw_max < 110.0);
+        assert_near(report.evaluation(Period::Test, Values::Corrected, Interval::Hour).unwrap().metrics.rmse, 0.0);
+        assert!(report.warnings.iter().any(|warning| warning.contains("leave out 2 hours")));
+    }
+
+    #[test]
     fn refuses_a_falling_line_and_accepts_a_perfect_sensor() {
         assert!(compare(&sensor(|hour| 100.0 - air(hour)), None).unwrap().refusal.unwrap().contains("slope"));
         assert_eq!(compare(&sensor(air), None).unwrap().refusal, None);
+    }
+
+    #[test]
+    fn refuses_a_nearly_flat_line_for_fine_particles() {
+        for (gain, is_refused) in [(9.9, false), (10.1, true)] {
+            let instrument = Instrument::new("PM2.5", "UG/M3", None);
+            let sensor = Sensor { instrument, ..sensor(|hour| gain * air(hour)) };
+            assert_eq!(compare(&sensor, None).unwrap().refusal.is_some(), is_refused);
+        }
     }
 
     #[test]

@@ -7,10 +7,14 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
+use super::model::{Instrument, Line};
+use super::outliers;
 use crate::{DAY_S, HOUR_S};
 
 /// The R² between humidity and sensor above which a fit cannot tell their effects apart.
 const COLLINEAR_R2: f64 = 0.999;
+/// The number of hours of full weight that are too few to extend the fitted range far beyond the others.
+const PEAK_HOURS: f64 = 5.0;
 /// The largest clock shift that is tried. No time zone is further from UTC.
 pub const SHIFT_HOURS_MAX: i64 = 14;
 
@@ -31,11 +35,12 @@ pub struct Pair {
 /// The model reference = `intercept` + `slope` × sensor + `humidity_slope` × humidity.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize)]
 pub struct Fit {
+    /// The number of pairs, including outliers.
     pub pairs: usize,
     pub intercept: f64,
     pub slope: f64,
     pub humidity_slope: Option<f64>,
-    /// The range of the sensor's values.
+    /// The range of the sensor's values, without outliers and lone peaks.
     pub raw_min: f64,
     pub raw_max: f64,
 }
@@ -91,13 +96,33 @@ pub struct ClockShift {
 }
 
 impl Fit {
-    /// Fits by ordinary least squares, with a term for humidity if all pairs have one.
+    /// Fits all but the [`outliers`] by least squares, with a term for humidity if all have one.
     ///
     /// # Errors
     /// Fails if the pairs do not determine the coefficients.
     pub fn new(pairs: &[Pair]) -> Result<Fit, FitError> {
-        let sensor = Centred::new(pairs.iter().map(|pair| pair.sensor));
-        let reference = Centred::new(pairs.iter().map(|pair| pair.reference));
+        Fit::weighted(pairs, &vec![1.0; pairs.len()])
+    }
+
+    /// Acts as [`Fit::new`], given a weight for each pair that is not negative.
+    ///
+    /// # Errors
+    /// Fails if the pairs do not determine the coefficients.
+    pub fn weighted(pairs: &[Pair], weights: &[f64]) -> Result<Fit, FitError> {
+        let mut kept = Vec::new();
+        let mut kept_weights = Vec::new();
+        for ((pair, weight), is_outlier) in pairs.iter().zip(weights).zip(outliers::find(pairs, weights)) {
+            if !is_outlier && *weight > 0.0 {
+                kept.push(*pair);
+                kept_weights.push(*weight);
+            }
+        }
+        Ok(Fit { pairs: pairs.len(), ..Fit::least_squares(&kept, &kept_weights)? })
+    }
+
+    fn least_squares(pairs: &[Pair], weights: &[f64]) -> Result<Fit, FitError> {
+        let sensor = Centred::weighted(pairs.iter().map(|pair| pair.sensor), weights);
+        let reference = Centred::weighted(pairs.iter().map(|pair| pair.reference), weights);
         if sensor.is_constant() {
             return Err(FitError::ConstantSensor);
         }
@@ -111,7 +136,7 @@ impl Fit {
         let mut intercept = reference.mean;
         let mut humidity_slope = None;
         if pairs.iter().all(|pair| pair.humidity.is_some()) {
-            let humidity = Centred::new(pairs.iter().filter_map(|pair| pair.humidity));
+            let humidity = Centred::weighted(pairs.iter().filter_map(|pair| pair.humidity), weights);
             if sensor.correlation(&humidity).is_none_or(|r| r * r > COLLINEAR_R2) {
                 return Err(FitError::CollinearHumidity);
             }
@@ -124,14 +149,34 @@ impl Fit {
             humidity_slope = Some(coefficient);
         }
         intercept -= slope * sensor.mean;
-        let (raw_min, raw_max) = range(pairs.iter().map(|pair| pair.sensor));
+        let (raw_min, raw_max) = fitted_range(pairs, weights);
         Ok(Fit { pairs: pairs.len(), intercept, slope, humidity_slope, raw_min, raw_max })
     }
 
-    /// Corrects a sensor's value. The result may be negative.
-    pub fn apply(&self, sensor: f64, humidity: Option<f64>) -> f64 {
-        self.intercept + self.slope * sensor + self.humidity_slope.unwrap_or(0.0) * humidity.unwrap_or(0.0)
+    /// Corrects a sensor's value as the views do once the fit is stored.
+    pub fn apply(&self, instrument: Instrument, raw: f64, humidity: Option<f64>) -> f64 {
+        let Fit { intercept, slope, raw_min, raw_max, .. } = *self;
+        let humidity_slope = self.humidity_slope.unwrap_or(0.0);
+        Line { intercept, slope, humidity_slope, raw_min, raw_max }.apply(instrument, raw, humidity)
     }
+}
+
+/// Returns the range of the sensor's values. The highest [`PEAK_HOURS`] extend that of the others by at most a quarter.
+fn fitted_range(pairs: &[Pair], weights: &[f64]) -> (f64, f64) {
+    let values = pairs.iter().map(|pair| pair.sensor);
+    let (lowest, mut limit) = range(values.clone());
+    let (_, full_weight) = range(weights.iter().copied());
+    let mut peak_weight = (PEAK_HOURS * full_weight).min(weights.iter().sum::<f64>() / 6.0);
+    let mut descending = Vec::from_iter(values.clone().zip(weights));
+    descending.sort_by(|(a, _), (b, _)| b.total_cmp(a));
+    for (value, &weight) in descending {
+        peak_weight -= weight;
+        if peak_weight < 0.0 {
+            limit = value + (value - lowest) / 4.0;
+            break;
+        }
+    }
+    range(values.filter(|value| *value <= limit))
 }
 
 impl Metrics {
@@ -260,10 +305,18 @@ struct Centred {
 
 impl Centred {
     fn new(values: impl Iterator<Item = f64>) -> Centred {
+        let values: Vec<f64> = values.collect();
+        let weights = vec![1.0; values.len()];
+        Centred::weighted(values.into_iter(), &weights)
+    }
+
+    /// Scales each deviation by the root of its relative weight, so that sums of products are weighted.
+    fn weighted(values: impl Iterator<Item = f64>, weights: &[f64]) -> Centred {
         let mut deviations: Vec<f64> = values.collect();
-        let mean = deviations.iter().sum::<f64>() / deviations.len().max(1) as f64;
-        for value in &mut deviations {
-            *value -= mean;
+        let total = weights.iter().sum::<f64>().max(f64::MIN_POSITIVE);
+        let mean = deviations.iter().zip(weights).map(|(value, weight)| value * weight).sum::<f64>() / total;
+        for (value, weight) in deviations.iter_mut().zip(weights) {
+            *value = (*value - mean) * (weight * weights.len() as f64 / total).sqrt();
         }
         let squares = deviations.iter().map(|deviation| deviation * deviation).sum();
         Centred { mean, deviations, squares }
@@ -305,6 +358,16 @@ pub(super) mod tests {
         25.0 + 20.0 * (hour as f64 * std::f64::consts::TAU / 24.0).sin() + 10.0 * noise(hour)
     }
 
+    /// Returns the pairs of a sensor that reads about twice the [`air`].
+    pub fn noisy_pairs(count: i64) -> Vec<Pair> {
+        let mut pairs = Vec::new();
+        for hour in 0..count {
+            let sensor = 2.0 * air(hour) + noise(hour + 1000);
+            pairs.push(Pair { utc_s: hour * HOUR_S, sensor, reference: air(hour), humidity: None });
+        }
+        pairs
+    }
+
     #[track_caller]
     pub fn assert_near(actual: f64, expected: f64) {
         assert!((actual - expected).abs() < 1e-9, "{actual} is not {expected}");
@@ -330,13 +393,33 @@ pub(super) mod tests {
     }
 
     #[test]
+    fn a_weight_counts_as_repeated_pairs() {
+        let pairs = noisy_pairs(20);
+        let weighted = Fit::weighted(&pairs, &[[0.2; 10], [0.1; 10]].concat()).unwrap();
+        let repeated = Fit::new(&[&pairs[..10], &pairs[..]].concat()).unwrap();
+        assert_near(weighted.slope, repeated.slope);
+        assert_near(weighted.intercept, repeated.intercept);
+    }
+
+    #[test]
+    fn a_peak_extends_the_range_only_with_more_than_five_hours_of_full_weight() {
+        for (count, weight, is_extended) in [(5, 1.0, false), (6, 1.0, true), (40, 0.1, false)] {
+            let mut pairs = noisy_pairs(300);
+            let mut weights = [1.0; 300];
+            pairs[..count].fill(Pair { utc_s: 0, sensor: 600.0, reference: 300.0, humidity: None });
+            weights[..count].fill(weight);
+            assert_eq!(Fit::weighted(&pairs, &weights).unwrap().raw_max == 600.0, is_extended, "{count}");
+        }
+    }
+
+    #[test]
     fn recovers_the_effect_of_humidity() {
         // 3 + 2 × sensor − 0.1 × humidity.
         let plane = fit([1.0, 2.0, 3.0, 4.0], [1.0, 0.0, 4.0, 2.0], Some([40.0, 70.0, 50.0, 90.0])).unwrap();
         assert_near(plane.intercept, 3.0);
         assert_near(plane.slope, 2.0);
         assert_near(plane.humidity_slope.unwrap(), -0.1);
-        assert_near(plane.apply(10.0, Some(50.0)), 18.0);
+        assert_near(plane.apply(Instrument::default(), 10.0, Some(50.0)), 18.0);
     }
 
     #[test]

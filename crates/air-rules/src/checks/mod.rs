@@ -2,11 +2,14 @@
 //!
 //! Invariant: the result for an hour depends only on its readings and on those of the [`LOOK_BACK_S`] before it.
 
+mod gases;
+
 use std::num::NonZeroUsize;
 use std::ops::{Range, RangeInclusive};
 
 use overlay_core::declaration::Checks;
 
+use self::gases::GasLimits;
 use crate::HOUR_S;
 use crate::cadence::{Cadence, GAP_MAX_S, Spacing, find_gaps, readings_per_hour};
 use crate::daily::Rules;
@@ -25,6 +28,8 @@ pub const HUMIDITY_RANGE: RangeInclusive<f64> = 0.0..=100.0;
 
 /// The highest valid concentration of a particle sensor in µg/m³, as in the R package AirSensor.
 const PARTICLES_MAX: f64 = 2000.0;
+/// The µg/m³ up to which particles are never stuck. Sensors send whole numbers, so clean air can be 0 or 1 for days.
+const PARTICLES_STUCK_FLOOR: f64 = 1.0;
 /// The values that a failed SDS011 sends for PM2.5 and PM10.
 const PARTICLE_ERROR_VALUES: [f64; 2] = [999.9, 1999.9];
 
@@ -46,9 +51,13 @@ pub enum Status {
     Stuck,
     ChannelMissing,
     ChannelsDisagree,
+    /// The [neighbours](crate::neighbours) have contradicted the value for hours.
+    Unconfirmed,
     NoHumidity,
     /// There was no wind, so it had no direction.
     Calm,
+    /// The channels disagree, and the value is that of the one which the neighbours confirm.
+    OneChannel,
     Extrapolated,
     Ok,
 }
@@ -63,8 +72,10 @@ impl Status {
             Status::Stuck => "stuck",
             Status::ChannelMissing => "channel missing",
             Status::ChannelsDisagree => "channels disagree",
+            Status::Unconfirmed => "unconfirmed",
             Status::NoHumidity => "no humidity",
             Status::Calm => "calm",
+            Status::OneChannel => "one channel",
             Status::Extrapolated => "extrapolated",
             Status::Ok => "ok",
         }
@@ -109,7 +120,7 @@ pub struct Period {
     pub mean: Option<f64>,
     /// Whether it is a direction and there was no wind, so that its day omits it.
     pub is_calm: bool,
-    /// For particles, the value if all that are in range are equal, and how many of them are a minute apart.
+    /// For a pollutant, the value if all that are in range are equal, and how many of them are a minute apart.
     constant: Option<(f64, NonZeroUsize)>,
 }
 
@@ -122,6 +133,8 @@ pub struct Limits {
     /// The size of the unit in µg/m³, if the series is of particles by mass.
     pub micrograms: Option<f64>,
     range: RangeInclusive<f64>,
+    /// For a pollutant, the value up to which it is never stuck.
+    stuck_floor: Option<f64>,
     /// Compared in single precision, so that they match in a column of either precision.
     error_values: Vec<f64>,
     interval_s: Option<u32>,
@@ -134,10 +147,15 @@ impl Limits {
         if is_particles(parameter) {
             micrograms = unit.parse::<Unit>().ok().and_then(|unit| unit.scale(1.0, Unit::MICROGRAMS));
         }
+        let gas = GasLimits::of(parameter, unit);
+        let stuck_floor = match &gas {
+            Some(gas) => Some(gas.stuck_floor),
+            None => micrograms.map(|size| PARTICLES_STUCK_FLOOR / size),
+        };
         let mut range = match (checks.range, micrograms) {
             (Some([low, high]), _) => low.0..=high.0,
             (None, Some(size)) => 0.0..=PARTICLES_MAX / size,
-            (None, None) => f64::MIN..=f64::MAX,
+            (None, None) => gas.map_or(f64::MIN..=f64::MAX, |gas| gas.range),
         };
         if parameter == HUMIDITY {
             range = range.start().max(*HUMIDITY_RANGE.start())..=range.end().min(*HUMIDITY_RANGE.end());
@@ -150,7 +168,15 @@ impl Limits {
             range = f64::MIN..=f64::MAX;
             error_values.clear();
         }
-        Limits { rules: Rules::new(parameter, unit), is_agency, micrograms, range, error_values, interval_s }
+        Limits {
+            rules: Rules::new(parameter, unit),
+            is_agency,
+            micrograms,
+            range,
+            stuck_floor,
+            error_values,
+            interval_s,
+        }
     }
 
     /// Returns the same checks for readings of `parameter` that are converted to another unit, if they can be.
@@ -364,7 +390,7 @@ impl Limits {
         };
 
         let mut constant = None;
-        if self.micrograms.is_some() && !accepted.clone().any(|reading| reading.varies) && !self.varies(readings) {
+        if self.stuck_floor.is_some() && !accepted.clone().any(|reading| reading.varies) && !self.varies(readings) {
             let minutes = if passed > 1 { count_spaced(&times(accepted.clone()), 60) } else { passed };
             constant = accepted.clone().next().map(|first| first.value).zip(NonZeroUsize::new(minutes));
         }
@@ -404,11 +430,11 @@ impl Limits {
     }
 
     fn is_stuck(&self, hour: &Period, earlier: &[Period]) -> bool {
-        let (Some((value, readings)), Some(size)) = (hour.constant, self.micrograms) else { return false };
+        let (Some((value, readings)), Some(floor)) = (hour.constant, self.stuck_floor) else { return false };
         if self.is_agency {
             return false;
         }
-        let mut equal = EqualReadings { micrograms: value * size, span_hours: 1, hours: 1, readings: readings.get() };
+        let mut equal = EqualReadings { level: value / floor, span_hours: 1, hours: 1, readings: readings.get() };
         for other in earlier.iter().rev().filter(|other| other.mean.is_some()) {
             let age_s = hour.window.start - other.window.start;
             let Some((other_value, other_readings)) = other.constant else { return false };

@@ -196,7 +196,7 @@ fn ranges_belong_to_the_kind_of_sensor() {
     let declared = Limits::new("PM2.5", "UG/M3", &checks, None, false);
     let cases: [(Limits, &[f64], &[f64]); 5] = [
         (limits("PM2.5"), &[0.0, 999.8, 2000.0], &[-1.0, 999.9, f64::from(999.9_f32), 1999.9, 2000.1]),
-        (limits("NO2"), &[-53.0, 999.9, 5000.0], &[f64::NAN]),
+        (limits("NO2"), &[-900.0, -53.0, 999.9, 9000.0], &[f64::NAN, -901.0, 9001.0]),
         (limits("RHUM"), &[0.0, 100.0], &[-1.0, 255.0]),
         (declared, &[-5.0, 5000.0], &[85.0, 999.9, 5001.0]),
         (Limits::new("PM2.5", "UG/M3", &checks, None, true), &[-9.0, 85.0, 999.9, 6000.0], &[]),
@@ -222,7 +222,7 @@ fn the_step_that_removed_too_many_readings_names_the_status() {
 }
 
 #[test]
-fn only_particles_that_cannot_be_real_are_stuck() {
+fn only_pollutants_that_cannot_be_real_are_stuck() {
     for (parameter, interval_s, value, first_stuck) in [
         ("PM2.5", 120, 100.0, Some(23)),
         ("PM2.5", 120, 101.0, Some(2)),
@@ -230,6 +230,9 @@ fn only_particles_that_cannot_be_real_are_stuck() {
         ("PM2.5", 3600, 350.0, Some(23)),
         ("PM2.5", 120, 1.0, None),
         ("CO", 120, 200.0, None),
+        ("OZONE", 120, 20.0, None),
+        ("OZONE", 120, 21.0, Some(23)),
+        ("NO2", 120, 2001.0, Some(2)),
     ] {
         let hours = check(&limits(parameter), &constant(0..30, interval_s, value));
         assert_eq!(hours.iter().position(|hour| hour.status == Status::Stuck), first_stuck, "{interval_s} {value}");

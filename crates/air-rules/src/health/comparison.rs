@@ -4,6 +4,7 @@ use serde::Deserialize;
 
 use super::problem::{CLEAN_AIR, Fault, Problem, figure, mean, rounded};
 use super::votes::{Vote, onset};
+use crate::checks::HUMIDITY;
 use crate::stuck::is_flat;
 use crate::{DAY_S, HOUR_S};
 
@@ -33,6 +34,8 @@ const INDOOR_HUMIDITY: f64 = 85.0;
 const FOLLOWING: f64 = 0.7;
 /// The votes that show a room. One day can be a local cloud or a visit to the workshop.
 const INDOOR_DAYS: i64 = 2;
+/// The votes that show a stuck hygrometer. A wet one can take a day or two to dry.
+const HYGROMETER_DAYS: i64 = 3;
 
 /// A summary of eight blocks of three hours, for a sensor and for the median of its neighbours (`their_`).
 ///
@@ -80,6 +83,19 @@ enum Level {
 /// Returns the problem at the Unix time `at_s`, given the days from the newest. A room explains unlike particles.
 pub(super) fn problem(days: &[ComparedDay], at_s: i64) -> Option<Problem> {
     steady_weather(days, at_s).or_else(|| unlike_particles(days, at_s))
+}
+
+/// Returns the problem of a humidity that has been missing for a day, or is constant while that of the neighbours varies.
+pub(super) fn failed_hygrometer(days: &[ComparedDay], at_s: i64) -> Option<Problem> {
+    let parameter = Some(HUMIDITY.to_owned());
+    let last_measured = days.iter().find(|day| day.humidity.is_some())?;
+    if last_measured.age > days[0].age {
+        let reason = "The sensor reports, but has sent no valid humidity for at least a day.".to_owned();
+        return Some(Problem { parameter, ..doubt(Fault::Silent, reason, last_measured.start_s(at_s) + DAY_S) });
+    }
+    let first = days[onset(days.iter().map(|day| (day.age, day.hygrometer_vote())), HYGROMETER_DAYS)?];
+    let reason = format!("The humidity stays at {} %, while it varies at the neighbours.", figure(first.humidity));
+    Some(Problem { parameter, ..doubt(Fault::Stuck, reason, first.start_s(at_s)) })
 }
 
 fn steady_weather(days: &[ComparedDay], at_s: i64) -> Option<Problem> {
@@ -144,8 +160,18 @@ impl ComparedDay {
         }
     }
 
+    fn hygrometer_vote(&self) -> Vote {
+        if self.humidity_blocks < BLOCKS_MIN || self.their_humidity_range < HUMIDITY_RANGE {
+            Vote::Unknown
+        } else if is_flat(self.humidity_range) {
+            Vote::For
+        } else {
+            Vote::Against
+        }
+    }
+
     fn indoor_vote(&self) -> Vote {
-        if self.humidity > Some(INDOOR_HUMIDITY) {
+        if self.humidity > Some(INDOOR_HUMIDITY) && self.hygrometer_vote() != Vote::For {
             return Vote::Against;
         }
         let Some(swing) = self.temperature_swing().or(self.humidity_swing()) else { return Vote::Unknown };

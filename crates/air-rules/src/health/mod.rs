@@ -64,6 +64,7 @@ impl Site {
         }
 
         let mut problems = Vec::new();
+        let mut missing_humidity = None;
         let days_by_series = days.chunk_by(|a, b| preference(a) == preference(b));
         for series in days_by_series.filter_map(|days| Series::new(days, self.at_s)) {
             // A problem of the first series explains why the site differs from its neighbours.
@@ -71,8 +72,15 @@ impl Site {
             if let Some(silence) = self.silence(reported_s, series.step_hours() * HOUR_S) {
                 problems.push(silence);
             } else if !series.is_agency() {
-                problems.extend(series.problem(reported_s).or(difference));
+                problems.extend(most_specific(series.problem(reported_s), difference));
+                missing_humidity = missing_humidity.or(series.missing_humidity());
             }
+        }
+        if problems.is_empty() && self.is_ambient {
+            problems.extend(comparison::failed_hygrometer(&compared, self.at_s));
+        }
+        if problems.is_empty() {
+            problems.extend(missing_humidity);
         }
         without_repetitions(&problems)
     }
@@ -108,12 +116,23 @@ impl Site {
     }
 }
 
+/// Chooses between a problem of a sensor's own hours and a lasting `difference` from its neighbours. Missing hours
+/// must not hide that the remaining ones are wrong.
+fn most_specific(own: Option<Problem>, difference: Option<Problem>) -> Option<Problem> {
+    match (own, difference) {
+        (Some(own), Some(cause)) if matches!(own.fault, Fault::Unconfirmed | Fault::Incomplete) => {
+            Some(Problem { reason: format!("{} {}", cause.reason, own.reason), removes_values: true, ..cause })
+        }
+        (own, difference) => own.or(difference),
+    }
+}
+
 /// Returns a key that identifies the series of a day, and is least for the one that should speak for the site.
 fn preference(day: &Day) -> (bool, &str, &str) {
     (day.parameter != COMPARED, &day.parameter, &day.unit)
 }
 
-/// Keeps the first problem of each instrument, preferring one that removes values, and of those the first of each kind.
+/// Keeps the first problem of each instrument, preferring one that removes values, and merges those of one kind.
 fn without_repetitions(problems: &[Problem]) -> Vec<Problem> {
     let mut worst = BTreeMap::new();
     for problem in problems {
@@ -123,9 +142,11 @@ fn without_repetitions(problems: &[Problem]) -> Vec<Problem> {
         }
     }
     let mut kept = Vec::<Problem>::new();
-    for problem in problems {
-        if worst[&instrument(problem)] == problem && kept.iter().all(|other| other.fault != problem.fault) {
-            kept.push(problem.clone());
+    for problem in problems.iter().filter(|problem| worst[&instrument(problem)] == *problem) {
+        match (kept.iter_mut().find(|first| first.fault == problem.fault), &problem.parameter) {
+            (None, _) => kept.push(problem.clone()),
+            (Some(first), Some(parameter)) => first.reason += &format!(" {parameter} has this problem too."),
+            (Some(_), None) => {}
         }
     }
     kept

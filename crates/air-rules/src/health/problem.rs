@@ -29,6 +29,7 @@ pub enum Fault {
     OutOfRange,
     #[serde(rename = "channels disagree")]
     ChannelsDisagree,
+    Unconfirmed,
     Incomplete,
     #[serde(rename = "channels drift")]
     ChannelsDrift,

@@ -5,7 +5,7 @@ use serde::Deserialize;
 use super::problem::{CLEAN_AIR, Fault, Problem, figure, mean};
 use super::votes::{Vote, onset};
 use crate::HOUR_S;
-use crate::checks::LOOK_BACK_S;
+use crate::checks::{HUMIDITY, LOOK_BACK_S};
 use crate::names::unit_symbol;
 use crate::silence::is_overdue;
 
@@ -53,10 +53,18 @@ pub struct Day {
     /// The hours that lack neither readings nor the humidity for their calibration, and those that lack the latter.
     pub complete: i64,
     pub without_humidity: i64,
+    /// The hours in which EPA's correction has assumed a humidity.
+    pub assumed_humidity: i64,
     /// The hours that each check has removed. They are *faulty*.
     pub stuck: i64,
     pub out_of_range: i64,
     pub disagreeing: i64,
+    /// Those of the disagreeing hours that have a value all the same, because the neighbours chose a channel.
+    pub one_channel: i64,
+    /// The hours that the neighbours contradict, the first of them, and their mean.
+    pub unconfirmed: i64,
+    pub first_unconfirmed_s: Option<i64>,
+    pub unconfirmed_raw: Option<f64>,
     /// The faulty and the stuck hours among the newest [`ONSET_HOURS`].
     pub newly_faulty: i64,
     pub newly_stuck: i64,
@@ -108,9 +116,27 @@ impl<'a> Series<'a> {
 
     /// Returns the first problem that applies, because it explains the later ones. The site last reported at `reported_s`.
     pub fn problem(&self, reported_s: i64) -> Option<Problem> {
-        let rules =
-            [Self::failed_checks, Self::dead_channel, Self::lost_channel, Self::gaps, Self::thinning, Self::drift];
+        let rules = [
+            Self::failed_checks,
+            Self::unconfirmed,
+            Self::dead_channel,
+            Self::lost_channel,
+            Self::gaps,
+            Self::thinning,
+            Self::drift,
+        ];
         self.silence(reported_s).or_else(|| rules.iter().find_map(|rule| rule(self)))
+    }
+
+    /// Finds a day in which EPA's correction had no humidity, however long ago the hygrometer failed.
+    pub fn missing_humidity(&self) -> Option<Problem> {
+        if self.today()?.assumed_humidity < 24 - BAD_DAY_HOURS {
+            return None;
+        }
+        let first = self.days.iter().take_while(|day| day.assumed_humidity > 0).last()?;
+        let reason =
+            format!("The sensor sends no valid humidity, so the correction of {} assumes one.", self.parameter);
+        Some(Problem { parameter: Some(HUMIDITY.to_owned()), ..self.doubt(Fault::Silent, reason, first.first_s) })
     }
 
     fn silence(&self, reported_s: i64) -> Option<Problem> {
@@ -146,6 +172,20 @@ impl<'a> Series<'a> {
         } else {
             Some(self.disagreement(today))
         }
+    }
+
+    /// Finds hours that the neighbours contradict. That takes hours already, so one suffices.
+    fn unconfirmed(&self) -> Option<Problem> {
+        let today = self.today()?;
+        let since_s = self.days.iter().map_while(|day| day.first_unconfirmed_s).last()?;
+        let Series { parameter, unit, .. } = self;
+        let reason = format!(
+            "The neighbours contradict {parameter} of {} {unit}, so it is unconfirmed in {} of the last 24 hours. Inspect \
+             the sensor; if it is right, add a flag that confirms its readings.",
+            figure(today.unconfirmed_raw),
+            today.unconfirmed
+        );
+        Some(self.loss(Fault::Unconfirmed, reason, since_s))
     }
 
     fn dead_channel(&self) -> Option<Problem> {
@@ -219,7 +259,7 @@ impl<'a> Series<'a> {
     fn disagreement(&self, today: &Day) -> Problem {
         let Series { parameter, unit, .. } = self;
         let [a, b] = today.channels().map(figure);
-        let removed = today.faulty();
+        let removed = today.faulty() - today.one_channel;
         let reason = format!(
             "For {parameter} in {unit}, channel A read {a} and channel B {b}; {removed} of the last 24 hours were removed."
         );

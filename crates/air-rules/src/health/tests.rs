@@ -382,6 +382,7 @@ fn only_a_sound_outdoor_sensor_is_compared() {
     let room = aged(&[ComparedDay { pm: 30.0, ..temperatures(1.0, 10.0) }; 3]);
     let gas = Day { parameter: "CO".to_owned(), ..day(0) };
     assert_eq!(faults(site().problems(Vec::new(), room.clone())), [ProbablyIndoors]);
+    assert_eq!(faults(site().problems(losing(&[12]), room.clone())), [ProbablyIndoors]);
     assert_eq!(faults(site().problems(vec![gas, faulty(0, [9, 0, 0])], room.clone())), [Stuck]);
     assert_eq!(Site { is_ambient: false, ..site() }.problems(vec![day(0)], room), []);
 }
@@ -395,4 +396,46 @@ fn an_instrument_and_a_kind_are_listed_once() {
     assert_eq!(faults(beside(channels(0, 4.0, 0.0), "PM10", faulty(0, [0, 9, 0]))), [OutOfRange]);
     assert_eq!(faults(beside(channels(0, 4.0, 0.0), "NO2", faulty(0, [0, 9, 0]))), [ChannelsDisagree, OutOfRange]);
     assert!(text(beside(faulty(0, [0, 9, 0]), "NO2", faulty(0, [0, 9, 0]))).starts_with("PM2.5 OutOfRange"));
+}
+
+#[test]
+fn a_fault_of_particles_does_not_hide_that_of_a_gas() {
+    let gas = Day { parameter: "NO2".to_owned(), ..faulty(0, [9, 0, 0]) };
+    assert!(text(own(&[faulty(0, [9, 0, 0]), gas])).ends_with("hours. NO2 has this problem too."));
+}
+
+#[test]
+fn one_unconfirmed_hour_is_listed_with_its_remedy_and_any_known_cause() {
+    let today = Day { unconfirmed: 1, first_unconfirmed_s: Some(ago(1)), unconfirmed_raw: Some(1680.0), ..day(0) };
+    assert_eq!(own(&[Day { age: 1, ..today.clone() }]), []);
+    assert_eq!(
+        text(own(std::slice::from_ref(&today))),
+        "PM2.5 Unconfirmed 1 h removes: The neighbours contradict PM2.5 of 1680 µg/m³, so it is unconfirmed in 1 of the \
+         last 24 hours. Inspect the sensor; if it is right, add a flag that confirms its readings."
+    );
+    let room = text(site().problems(vec![today], aged(&[temperatures(1.0, 10.0); 2])));
+    assert!(room.starts_with("site ProbablyIndoors 48 h removes") && room.contains("unconfirmed"), "{room}");
+}
+
+#[test]
+fn a_failed_channel_is_listed_although_the_neighbours_chose_the_other() {
+    assert!(text(own(&[Day { one_channel: 9, ..faulty(0, [0, 0, 9]) }])).contains("ChannelsDisagree 20 h keeps"));
+}
+
+#[test]
+fn a_correction_without_humidity_is_listed_without_a_comparison() {
+    assert_eq!(own(&[Day { assumed_humidity: 17, ..day(0) }]), []);
+    assert!(text(own(&[Day { assumed_humidity: 18, ..day(0) }])).starts_with("RHUM Silent 24 h keeps"));
+}
+
+#[test]
+fn a_failed_hygrometer_is_listed_and_hides_no_room() {
+    let wet = ComparedDay { humidity: Some(99.9), ..humidities(0.0, 12.0) };
+    assert_eq!(compared(&[wet; 2]), []);
+    assert!(text(compared(&[particles(10.0, [10.0; 3]), wet])).starts_with("RHUM Silent 24 h keeps"));
+    assert_eq!(compared(&[ComparedDay { their_humidity_range: 11.9, ..wet }; 3]), []);
+    let expected = "RHUM Stuck 72 h keeps: The humidity stays at 99.9 %, while it varies at the neighbours.";
+    assert_eq!(text(compared(&[wet; 3])), expected);
+    let room = ComparedDay { temperature_blocks: 4, temperature_range: 1.0, their_temperature_range: 10.0, ..wet };
+    assert_eq!(faults(compared(&[room; 3])), [ProbablyIndoors]);
 }
