@@ -127,6 +127,8 @@ def test_joining_keeps_the_limit_and_the_reach_of_rules(cluster):
     declare(cluster, "homes", "home")
     cluster.run("flag", "air", "--site", "park", "--reason", "dust")
     cluster.run("flag", "homes", "--site", "home", "--reason", "dust")
+    # Release 0.2.0 created the table without this column.
+    cluster.run("sql", "ALTER TABLE air_flags DROP COLUMN action")
     cluster.run("sql", "INSERT INTO air_flags (site_id) SELECT n::text FROM generate_series(2, 10000) AS numbers (n)")
     cluster.run("network", "air", "--add", "homes", code=2, message="10001 rows")
     cluster.run("sql", "DELETE FROM air_flags WHERE site_id = '2'")

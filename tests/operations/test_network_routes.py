@@ -47,6 +47,7 @@ def test_a_flag_covers_all_tables_and_is_removed_only_by_all_its_values(cluster)
     assert rule["to_utc"] == "2024-06-02T00:00:00Z"
     assert call(cluster, "remove-flag/air", token, rule) == [rule]
     assert call(cluster, "add-flag/air", token, {"site_id": "nowhere"}) == 400
+    assert call(cluster, "add-flag/air", token, {"site_id": "park", "action": "confrim"}) == 400
 
 
 def test_an_edit_is_validated_and_names_its_author(cluster):

@@ -15,6 +15,11 @@ pub const SUFFIX: &str = "_flags";
 /// The optional column that limits a rule to the readings with this `variant` or `monitor_id`.
 pub const CHANNEL: &str = "channel";
 
+/// The optional column that gives a rule another effect than excluding readings.
+pub const ACTION: &str = "action";
+/// The [`ACTION`] of a rule that keeps values although the neighbours contradict them. Any other excludes readings.
+pub const CONFIRM: &str = "confirm";
+
 /// Returns the name of the table that has the rules of `table`. All versions, `NAME@…`, share the current rules.
 pub fn table_name(table: &str) -> String {
     supporting::FLAGS.table_name(table)
@@ -31,6 +36,7 @@ pub fn table() -> TableSchema {
         column("to_utc", time_type(), "the rule covers readings that start before this time; null for no limit"),
         column("reason", DataType::Utf8, "why the readings are flagged"),
         column(CHANNEL, DataType::Utf8, "the variant or monitor_id of the readings, or null for all"),
+        column(ACTION, DataType::Utf8, "confirm to overrule the neighbours, or null to exclude the readings"),
     ];
     TableSchema::new(TableDefinition { columns, ..TableDefinition::default() }).expect("the definition is valid")
 }

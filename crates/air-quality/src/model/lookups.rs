@@ -52,6 +52,8 @@ struct Scope {
     parameter: Option<String>,
     /// The `monitor_id` or `variant`. `None` covers all.
     channel: Option<String>,
+    /// Whether the rule overrules the neighbours instead of excluding readings.
+    is_confirmation: bool,
 }
 
 impl Scope {
@@ -68,10 +70,8 @@ impl FlagRules {
         let rules = Arc::new(FlagRules::default());
         let texts = ["site_id", "parameter"].map(|name| cast(ident(name), DataType::Utf8));
         let times = ["from_utc", "to_utc"].map(|name| cast(ident(name), instant_type()));
-        let has_channel = table.schema().columns.iter().any(|column| column.name == flags::CHANNEL);
-        let channel =
-            if has_channel { cast(ident(flags::CHANNEL), DataType::Utf8) } else { lit(ScalarValue::Utf8(None)) };
-        let columns = texts.into_iter().chain(times).chain([channel]).collect();
+        let optional = [flags::CHANNEL, flags::ACTION].map(|name| optional_text(table, name));
+        let columns = texts.into_iter().chain(times).chain(optional).collect();
         let target = Arc::clone(&rules) as Arc<dyn LookupTarget>;
         let lookup = Lookup { table: Arc::clone(&table.table), columns, target };
         let arguments =
@@ -116,7 +116,9 @@ impl FlagRules {
             let monitor = monitors.get(monitor)?;
             let variant = variants.get(variant)?;
             for (scope, ranges) in sites.get(site)?.and_then(|site| rules.get(&*site)).into_iter().flatten() {
-                if scope.applies_to(parameter.as_deref(), [monitor.as_deref(), variant.as_deref()]) {
+                if !scope.is_confirmation
+                    && scope.applies_to(parameter.as_deref(), [monitor.as_deref(), variant.as_deref()])
+                {
                     of_series.push(ranges);
                 }
             }
@@ -131,6 +133,22 @@ impl FlagRules {
         Ok(ColumnarValue::Array(Arc::new(BooleanArray::new(is_flagged.finish(), None))))
     }
 
+    /// Returns whether the operator has overruled the neighbours in any part of `hour`, which is in Unix seconds.
+    ///
+    /// # Errors
+    /// Fails if the lookup has not been loaded.
+    pub fn is_confirmed(&self, site_id: &str, parameter: &str, hour: Range<i64>) -> Result<bool> {
+        for (scope, ranges) in loaded(&self.0)?.get(site_id).into_iter().flatten() {
+            if scope.is_confirmation && scope.applies_to(Some(parameter), [None; 2]) {
+                let (is_covered, next_change) = coverage_from(&[ranges], hour.start);
+                if is_covered || next_change < hour.end {
+                    return Ok(true);
+                }
+            }
+        }
+        Ok(false)
+    }
+
     /// Returns the sites and the Unix times at which a rule starts or ends.
     ///
     /// # Errors
@@ -142,6 +160,12 @@ impl FlagRules {
         }
         Ok(changes)
     }
+}
+
+/// Returns a column as text, or NULL if the table lacks it.
+fn optional_text(table: &QueryTable, name: &str) -> Expr {
+    let exists = table.schema().columns.iter().any(|column| column.name == name);
+    if exists { cast(ident(name), DataType::Utf8) } else { lit(ScalarValue::Utf8(None)) }
 }
 
 /// Returns the first row after `start` that may have another key.
@@ -180,15 +204,19 @@ fn disjoint(mut ranges: Vec<Range<i64>>) -> Times {
 
 impl LookupTarget for FlagRules {
     fn load(&self, rows: &RecordBatch) -> Result<()> {
-        let [sites, parameters, channels] = [0, 1, 4].map(|column| rows.column(column).as_string::<i32>());
+        let [sites, parameters, channels, actions] = [0, 1, 4, 5].map(|column| rows.column(column).as_string::<i32>());
         let [starts, ends] = [2, 3].map(|column| rows.column(column).as_primitive::<TimestampSecondType>());
         self.0.get_or_init(|| {
             let mut by_site = HashMap::<String, HashMap<Scope, Times>>::new();
-            let texts = sites.iter().zip(parameters).zip(channels);
-            for (((site, parameter), channel), (start, end)) in texts.zip(starts.iter().zip(ends)) {
+            let texts = sites.iter().zip(parameters).zip(channels.iter().zip(actions));
+            for (((site, parameter), (channel, action)), (start, end)) in texts.zip(starts.iter().zip(ends)) {
                 let Some(site) = site else { continue };
                 let times = start.unwrap_or(i64::MIN)..end.unwrap_or(i64::MAX);
-                let scope = Scope { parameter: parameter.map(parameter_name), channel: channel.map(str::to_owned) };
+                let scope = Scope {
+                    parameter: parameter.map(parameter_name),
+                    channel: channel.map(str::to_owned),
+                    is_confirmation: action == Some(flags::CONFIRM),
+                };
                 by_site.entry(site.to_owned()).or_default().entry(scope).or_default().push(times);
             }
             for ranges in by_site.values_mut().flat_map(HashMap::values_mut) {

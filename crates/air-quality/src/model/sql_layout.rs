@@ -267,13 +267,17 @@ pub(crate) fn is_flagged(rules: &str, schema: &TableSchema) -> String {
         channel = format!(r#", {}::text AS "flag channel""#, flags::CHANNEL);
         is_channel = r#"AND ("flag channel" IS NULL OR "flag channel" = reading.monitor_id OR "flag channel" = reading.variant)"#;
     }
+    let mut only_exclusions = String::new();
+    if schema.columns.iter().any(|column| column.name == flags::ACTION) {
+        only_exclusions = format!(" WHERE coalesce({}::text, '') <> '{}'", flags::ACTION, flags::CONFIRM);
+    }
     // The names have spaces so that they do not hide the columns of the reading.
     format!(
         r#"EXISTS (
             SELECT 1 FROM (
                 SELECT site_id::text AS "flag site", parameter_name(parameter::text) AS "flag parameter",
                     {} AS "flag from", {} AS "flag to"{channel}
-                FROM {}
+                FROM {}{only_exclusions}
             ) AS "all flags"
             WHERE "flag site" = reading.site_id::text {is_channel}
                 AND ("flag parameter" IS NULL OR "flag parameter" = parameter_name(reading.parameter)) AND {}

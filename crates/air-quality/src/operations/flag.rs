@@ -33,6 +33,8 @@ pub struct Rule {
     pub reason: Option<String>,
     /// A `variant` or a `monitor_id`.
     pub channel: Option<String>,
+    /// [`flags::CONFIRM`], or `None` to exclude the readings.
+    pub action: Option<String>,
 }
 
 /// The way in which a [`Rule`] selects stored rules.
@@ -53,7 +55,7 @@ pub struct Added {
 }
 
 /// The columns of a rule, in the order of [`Rule::values`].
-const COLUMNS: [&str; 6] = ["site_id", "parameter", "from_utc", "to_utc", "reason", flags::CHANNEL];
+const COLUMNS: [&str; 7] = ["site_id", "parameter", "from_utc", "to_utc", "reason", flags::CHANNEL, flags::ACTION];
 
 /// The readings of a site that have one parameter and channel.
 #[derive(Deserialize)]
@@ -101,6 +103,11 @@ impl Rule {
         Ok(self)
     }
 
+    /// Returns whether the rule overrules the neighbours instead of excluding readings.
+    pub fn is_confirmation(&self) -> bool {
+        self.action.as_deref() == Some(flags::CONFIRM)
+    }
+
     /// Returns the matching rules.
     pub async fn list(&self, cluster: &dyn Cluster, table: &str, matching: Matching) -> Result<Vec<Rule>> {
         let rules = SupportingTable::find(cluster, table, FLAGS)?;
@@ -109,7 +116,7 @@ impl Rule {
         }
         let sql = format!(
             "SELECT * FROM (SELECT {} FROM {} WHERE {}) AS rules
-            ORDER BY site_id, from_utc NULLS FIRST, to_utc, parameter NULLS FIRST, reason, channel NULLS FIRST",
+            ORDER BY site_id, from_utc NULLS FIRST, to_utc, parameter NULLS FIRST, reason, channel NULLS FIRST, action",
             COLUMNS.map(|name| format!("{} AS {name}", stored_value(&rules, name))).join(", "),
             identifier(&rules.name),
             self.condition(&rules, matching),
@@ -136,7 +143,13 @@ impl Rule {
     ///
     /// # Errors
     /// Fails if the network has no views, lacks the site, its parameter or its channel, or has [`RULES_MAX`] rules.
+    /// Also fails if the action is unknown, or is limited to a channel.
     pub async fn add(&self, cluster: &dyn Cluster, table: &str) -> Result<Added> {
+        if let Some(action) = &self.action
+            && (!self.is_confirmation() || self.channel.is_some())
+        {
+            return Err(OperationError::InvalidAction(action.clone()));
+        }
         let range = self.describe_range(cluster).await?;
         let tables = Tables::find(cluster, table)?;
         let series = self.series(cluster, &tables).await?;
@@ -160,7 +173,8 @@ impl Rule {
         let state = if is_new { "is stored in" } else { "was already in" };
         let channel = self.channel.as_ref().map(|channel| format!(" in channel {channel}")).unwrap_or_default();
         let readings = plural(readings, "reading");
-        let message = format!("flagged {readings} of site {site}{channel}{range}; the rule {state} {}", rules.name);
+        let verb = if self.is_confirmation() { "confirmed" } else { "flagged" };
+        let message = format!("{verb} {readings} of site {site}{channel}{range}; the rule {state} {}", rules.name);
         Ok(Added { message, warnings })
     }
 
@@ -277,7 +291,7 @@ impl Rule {
     }
 
     /// Returns the given ones of the [`COLUMNS`] as SQL.
-    fn values(&self) -> [Option<String>; 6] {
+    fn values(&self) -> [Option<String>; 7] {
         [
             self.site_id.as_deref().map(literal),
             self.parameter.as_deref().map(|name| literal(&parameter_name(name))),
@@ -285,6 +299,7 @@ impl Rule {
             self.to_utc.as_deref().map(end_sql),
             self.reason.as_deref().map(literal),
             self.channel.as_deref().map(literal),
+            self.action.as_deref().map(literal),
         ]
     }
 

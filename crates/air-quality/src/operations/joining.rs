@@ -1,5 +1,6 @@
 //! The statements that keep flags, calibrations and time zones right when a table joins or leaves a network.
 
+use overlay_columnar::sql_type::sql_type;
 use overlay_core::TableSchema;
 
 use crate::sql_text::identifier;
@@ -14,6 +15,22 @@ pub fn adopt_time_zones(table: &str, network: &str) -> String {
         identifier(table),
         identifier(&format!("{network}_site_states"))
     )
+}
+
+/// Returns the statements that give the table `target`, which has `schema`, the columns of `source` that it lacks. The
+/// supporting tables of earlier releases have fewer.
+pub fn add_missing_columns(source: &TableSchema, target: &str, schema: &TableSchema) -> Vec<String> {
+    let target = identifier(target);
+    let mut statements = Vec::new();
+    for column in &source.columns {
+        if schema.columns.iter().all(|other| other.name != column.name)
+            && let Some(data_type) = sql_type(&column.data_type)
+        {
+            let name = identifier(&column.name);
+            statements.push(format!("ALTER TABLE {target} ADD COLUMN IF NOT EXISTS {name} {data_type}"));
+        }
+    }
+    statements
 }
 
 /// The rows of one supporting table that another of the same kind lacks.
@@ -31,6 +48,14 @@ impl MissingRows {
         let target = identifier(target);
         let select = format!("SELECT {columns} FROM {} EXCEPT SELECT {columns} FROM {target}", identifier(source));
         MissingRows { target, columns, select }
+    }
+
+    /// Leaves out the calibrations of whole makes. Those are named after sources, which change when a table leaves.
+    pub fn omit_makes(&mut self, schema: &TableSchema) {
+        if schema.columns.iter().any(|column| column.name == "make") {
+            self.select =
+                format!("SELECT * FROM ({}) AS lacking WHERE site_id IS NOT NULL OR make IS NULL", self.select);
+        }
     }
 
     /// Selects `total`, the size of the target with these rows, and `general`, the number of them without a site.

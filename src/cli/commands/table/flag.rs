@@ -1,8 +1,9 @@
-//! `overlay flag`: lists, adds and removes the rules that exclude readings from the air-quality views.
+//! `overlay flag`: lists, adds and removes the rules that exclude or confirm readings in the air-quality views.
 
 use clap::Args;
 use overlay_air_quality::operations::flag::{Matching, Rule};
 use overlay_client::Client;
+use overlay_core::flags::CONFIRM;
 use overlay_core::plural::plural;
 use overlay_core::time_zone::TimeZone;
 use overlay_output::{Column, tabulate};
@@ -11,13 +12,14 @@ use super::fetch_entries;
 use super::session::{Session, text};
 use crate::cli::error::{CliError, Exit};
 
-const COLUMNS: [Column<Rule>; 6] = [
+const COLUMNS: [Column<Rule>; 7] = [
     ("site_id", |row| text(&row.site_id)),
     ("parameter", |row| text(&row.parameter)),
     ("from_utc", |row| text(&row.from_utc)),
     ("to_utc", |row| text(&row.to_utc)),
     ("reason", |row| text(&row.reason)),
     ("channel", |row| text(&row.channel)),
+    ("action", |row| text(&row.action)),
 ];
 
 #[derive(Debug, Args)]
@@ -43,6 +45,9 @@ pub struct FlagArgs {
     /// Why the readings are flagged
     #[arg(long, value_name = "TEXT", requires = "site")]
     reason: Option<String>,
+    /// Keep the readings although their neighbours contradict them, instead of excluding them
+    #[arg(long, requires = "action", conflicts_with = "channel")]
+    confirm: bool,
     /// List the rules that have the given values
     #[arg(long)]
     list: bool,
@@ -55,9 +60,10 @@ pub struct FlagArgs {
 }
 
 pub async fn run(client: &Client, args: FlagArgs) -> Result<Exit, CliError> {
-    let FlagArgs { table, site, parameter, channel, from, to, reason, list, remove, time_zone } = args;
+    let FlagArgs { table, site, parameter, channel, from, to, reason, confirm, list, remove, time_zone } = args;
     let cluster = Session { client, time_zone, entries: fetch_entries(client).await? };
-    let rule = Rule { site_id: site, parameter, channel, from_utc: from, to_utc: to, reason };
+    let action = confirm.then(|| CONFIRM.to_owned());
+    let rule = Rule { site_id: site, parameter, channel, from_utc: from, to_utc: to, reason, action };
     let rule = cluster.run(rule.resolve(&cluster, &table)).await?;
     if rule.reason.is_some() && !list && !remove {
         let added = cluster.run(rule.add(&cluster, &table)).await?;

@@ -69,7 +69,7 @@ export function FlagEditor({ selection, site, rules, draft, onDraft, onStart }: 
                 {capitalize(describeRange(rule, timeZone))}
                 <span class="note">
                   {[
-                    `Flagged ${rule.parameter || "for all parameters"}`,
+                    `${rule.action === "confirm" ? "Confirmed" : "Flagged"} ${rule.parameter || "for all parameters"}`,
                     rule.channel && `only ${rule.channel}`,
                     rule.reason,
                   ]
@@ -99,6 +99,7 @@ function FlagForm({ selection, site, draft, onDraft, onClose }: FlagFormProps) {
   const { source, parameter, timeZone } = selection;
   const [reason, setReason] = useState("");
   const [isForAll, setForAll] = useState(false);
+  const [isConfirming, setConfirming] = useState(false);
   const [channel, setChannel] = useState("");
   const channels = useRequest("channels", (signal) => loadChannels(selection, site, draft.from_ms, signal)).data ?? [];
   const [isSaving, setSaving] = useState(false);
@@ -113,7 +114,8 @@ function FlagForm({ selection, site, draft, onDraft, onClose }: FlagFormProps) {
       ...draft,
       site_id: site.key,
       parameter: isForAll ? null : parameter.name,
-      channel: channel || null,
+      channel: isConfirming ? null : channel || null,
+      action: isConfirming ? "confirm" : null,
       reason: reason.trim() || null,
     };
     setSaving(true);
@@ -144,20 +146,21 @@ function FlagForm({ selection, site, draft, onDraft, onClose }: FlagFormProps) {
       {timeField("From", "from_ms", -Infinity)}
       {timeField("Until just before", "to_ms", Infinity)}
       <p class="hint">Times are in {timeZone}. An empty field is no limit.</p>
-      {channels.length > 0 && (
+      {channels.length > 0 && !isConfirming && (
         <Select label="Channel" value={channel} options={[["", "All"], ...channels]} onChange={setChannel} />
       )}
       <label class="field">
         <span>Reason</span>
         <input value={reason} onInput={(event) => setReason(event.currentTarget.value)} />
       </label>
+      <Checkbox label="Confirm despite the neighbours" checked={isConfirming} onChange={setConfirming} />
       {error && <Failure title="Cannot store the flag" error={error} />}
       <div class="row">
         <Checkbox label="All parameters" checked={isForAll} onChange={setForAll} />
         <div class="actions">
           <Button onClick={onClose}>Cancel</Button>
           <Button kind="primary" disabled={isSaving}>
-            Flag readings
+            {isConfirming ? "Confirm readings" : "Flag readings"}
           </Button>
         </div>
       </div>

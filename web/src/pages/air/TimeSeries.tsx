@@ -159,7 +159,7 @@ export function TimeSeries({ selection, site, stretch, time_ms, isPresent, Chart
             style={{ inset: `${MARGINS.top}px ${MARGINS.right}px ${MARGINS.bottom}px ${MARGINS.left}px` }}
           >
             {removed.map((run) => band(ofTime(run.from_ms), ofTime(run.to_ms), "removed", describeStatus(run.status)))}
-            {rules.map((rule) => band(ofTime(rule.from_ms), ofTime(rule.to_ms)))}
+            {rules.map((rule) => rule.action !== "confirm" && band(ofTime(rule.from_ms), ofTime(rule.to_ms)))}
             {dragged ? band(...dragged, "draft") : draft && band(ofTime(draft.from_ms), ofTime(draft.to_ms), "draft")}
           </div>
         </div>

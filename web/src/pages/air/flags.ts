@@ -10,6 +10,8 @@ interface StoredRule {
   from_utc: string | null;
   to_utc: string | null;
   reason: string | null;
+  /** `confirm` keeps values that the neighbours contradict. Any other excludes the readings. */
+  action: string | null;
 }
 
 /** Either limit may be infinite. */

@@ -1,7 +1,7 @@
 //! Serves the requests that change a network. Flags and calibrations are copied first, so they are in force throughout,
 //! and an interrupted request can be repeated. The commit itself carries the site edits.
 
-use overlay_air_quality::operations::joining::MissingRows;
+use overlay_air_quality::operations::joining::{MissingRows, add_missing_columns};
 use overlay_cluster::tables::{ChangeId, TableCatalog};
 use overlay_cluster::tokens::AccessRole;
 use overlay_core::api::failure::Failure;
@@ -93,8 +93,15 @@ impl ObjectManager {
             if catalog.is_absent(&target) {
                 let create = TableEdit::Create(version.schema.clone());
                 client.edit_table(&target, &create, self.writer.new_change_id()?).await?;
+            } else if let Some(stored) = catalog.get(&target)?.and_then(|entry| entry.current()) {
+                for sql in add_missing_columns(&version.schema, &target, &stored.schema) {
+                    client.execute(caller.permit_write(statement(sql, caller))?).await?;
+                }
             }
-            let missing = MissingRows::new(&source, &version.schema, &target);
+            let mut missing = MissingRows::new(&source, &version.schema, &target);
+            if !is_joining {
+                missing.omit_makes(&version.schema);
+            }
             let Counts { total, general } = self.count(&missing, caller).await?;
             if total > kind.rows_max {
                 let limit = kind.rows_max;
