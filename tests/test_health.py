@@ -118,7 +118,7 @@ TOWNS = [
     | {
         "stove": (lambda age: scaled(age, 1, 60 * (age % 24 < 4)), None),
         "road": (lambda age: scaled(age, 1.2, 3), None),
-        "foggy": (lambda age: fog(age) if age < 100 else outdoors(age), None),
+        "wet_and_high": (lambda age: (*scaled(age, 3)[:2], 99.9), "unlike neighbours"),
         "high": (lambda age: scaled(age, 3 if age < 100 else 1), "unlike neighbours"),
     },
     ORDINARY
@@ -144,6 +144,12 @@ TOWNS = [
     | {f"high{index}": (lambda age: scaled(age, 2.5), "unlike neighbours") for index in range(3)}
     | {"low_among_high": (lambda age: scaled(age, 0.25), "unlike neighbours")},
     {f"plume{position}": (plume(position), None) for position in range(6)},
+    {f"fog{index}": (lambda age, gain=gain: (gain * fog(age)[0], *fog(age)[1:]), None) for index, gain in enumerate((1, 1, 1, 3))},
+    dict(list(ORDINARY.items())[:4])
+    | {
+        "failed": (lambda age: scaled(age, 1, 1670 * (age < 10)), "unconfirmed"),
+        "wet": (lambda age: (*outdoors(age)[:2], 99.9), "stuck"),
+    },
     {f"trio{index}": (lambda age, gain=gain: scaled(age, gain), None) for index, gain in enumerate((1, 1, 4))},
 ]
 EXPECTED = {f"{town}_{name}": problem for town, sensors in enumerate(TOWNS) for name, (_, problem) in sensors.items() if problem}
@@ -218,8 +224,9 @@ BORDERLINE = {
     "far": (sensor(-15.1, gain=3), None),
     **{f"town{index}": (sensor(100 + index / 10, days=15), None) for index in range(10)},
     "always_high": (sensor(100, days=15, gain=3), "unlike neighbours false .* from 8 neighbours for 14 days"),
+    **{f"coast{index}": (sensor(200), None) for index in range(3)},
     "damp": (sensor(103, gain=3, humidity=94), "unlike neighbours"),
-    "foggy": (sensor(97, gain=3, humidity=95), None),
+    "foggy": (sensor(200, gain=3, humidity=95), None),
     "room": (sensor(108, swing=1.8), "probably indoors false .* by 1 °C a day, and by 10 °C"),
     "three_in_a_row": (failing(1, 2, 3), "out of range true"),
     "two_in_a_row": (failing(1, 2, 4), None),

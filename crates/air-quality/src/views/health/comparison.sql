@@ -29,10 +29,11 @@ paired_blocks AS (
     median(CASE WHEN NOT is_own THEN humidity END) AS their_humidity
   FROM groups JOIN blocks USING (member_id) GROUP BY site_id, block
 ),
+-- Hygrometers stick at 99.9 %, so fog is judged by those of the neighbours if they have any.
 usable_blocks AS (
   SELECT *,
     pm IS NOT NULL AND pm_neighbours >= {NEIGHBOURS_MIN}
-      AND coalesce(greatest(humidity, their_humidity), 0) < {FOG_HUMIDITY} AS has_pm,
+      AND coalesce(their_humidity, humidity, 0) < {FOG_HUMIDITY} AS has_pm,
     temperature IS NOT NULL AND temperature_neighbours >= {NEIGHBOURS_MIN} AS has_temperature,
     humidity IS NOT NULL AND humidity_neighbours >= {NEIGHBOURS_MIN} AS has_humidity
   FROM paired_blocks

@@ -8,12 +8,17 @@
 //! - `comparison.sql` summarizes each sensor beside them.
 //! - `problems.sql` passes both summaries to the rules.
 //!
+//! `calibrations` adds the sites whose calibration has become worse than none.
+//!
 //! The planner computes a `WITH` query at each use, so those that read weeks of hours are used once.
+
+pub(crate) mod calibrations;
 
 use std::sync::LazyLock;
 
 use arrow::datatypes::DataType;
 use overlay_air_rules::health::{CLEAN_AIR, ONSET_HOURS, POLLUTANTS, SERIES_DAYS};
+use overlay_air_rules::neighbours::{NEIGHBOUR_KM, NEIGHBOURS_MAX, NEIGHBOURS_MIN};
 use overlay_air_rules::site_status::SiteStatus;
 use overlay_core::TableSchema;
 use overlay_core::api::sql_state::SqlError;
@@ -61,11 +66,9 @@ const THRESHOLDS: &[(&str, f64)] = &[
     ("CLEAN_AIR", CLEAN_AIR),
     // The days that are compared with the neighbours. They outlast most episodes of smoke, which cannot be judged.
     ("COMPARISON_DAYS", 14.0),
-    // Fine particles and weather are similar across a town, but not across a region.
-    ("NEIGHBOUR_KM", 15.0),
-    // A median needs three values to outvote a faulty one. With eight, the quartiles tolerate one at each end.
-    ("NEIGHBOURS_MIN", 3.0),
-    ("NEIGHBOURS_MAX", 8.0),
+    ("NEIGHBOUR_KM", NEIGHBOUR_KM as f64),
+    ("NEIGHBOURS_MIN", NEIGHBOURS_MIN as f64),
+    ("NEIGHBOURS_MAX", NEIGHBOURS_MAX as f64),
     // From this relative humidity in percent, optical sensors count droplets, and fog is patchy.
     ("FOG_HUMIDITY", 95.0),
 ];
@@ -85,7 +88,7 @@ static SCHEMA: LazyLock<TableSchema> = LazyLock::new(|| {
     TableSchema::new(definition).expect("the definition is valid")
 });
 
-fn define(table: &QueryTable, _: &QueryTables, arguments: &ViewArguments) -> Result<ViewDefinition, SqlError> {
+fn define(table: &QueryTable, tables: &QueryTables, arguments: &ViewArguments) -> Result<ViewDefinition, SqlError> {
     let at = match arguments.get("at") {
         Some(text) => {
             let microseconds = parse_timestamp(text, Some(TimeZoneRules::Fixed(0)))
@@ -94,7 +97,7 @@ fn define(table: &QueryTable, _: &QueryTables, arguments: &ViewArguments) -> Res
         }
         None => "now()".to_owned(),
     };
-    Ok(ViewDefinition::OfViews(statement(&table.name, &at)))
+    Ok(ViewDefinition::OfViews(calibrations::add_to(statement(&table.name, &at), table, tables, &at)?))
 }
 
 /// Fills in the placeholders of [`STATEMENT`]. `at` is SQL for an instant. Inserted text is not searched for placeholders.
@@ -106,6 +109,7 @@ fn statement(table: &str, at: &str) -> String {
         ("site_states", identifier(&format!("{table}_site_states"))),
         ("pollutants", POLLUTANTS.map(literal).join(", ")),
         ("is_ambient", has_status("site_status", SiteStatus::is_ambient)),
+        ("is_public", has_status("site_status", SiteStatus::is_public)),
         ("site_problems", site_problems::call("sites", "days", "compared_days")),
     ];
     values.extend(THRESHOLDS.iter().map(|(name, value)| (*name, value.to_string())));

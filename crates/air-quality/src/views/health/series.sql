@@ -4,10 +4,11 @@
 hours AS (
   SELECT site_id, parameter, unit, is_agency, status, raw, readings, flagged, expected, channel_a, channel_b,
     to_unixtime(utc) AS start_s, ({at_s} - to_unixtime(utc)) / 3600 - 1 AS hours_ago,
-    status IN ('ok', 'extrapolated', 'no humidity') AS is_sound,
+    status IN ('ok', 'extrapolated', 'unconfirmed', 'no humidity') AS is_sound,
+    calibration = 'epa' AND humidity IS NULL AS assumes_humidity,
     CASE
       WHEN {at_s} - to_unixtime(utc) < 3600 OR raw IS NULL THEN NULL
-      WHEN status IN ('channels disagree', 'channel missing') THEN 'channels disagree'
+      WHEN status IN ('channels disagree', 'channel missing', 'one channel') THEN 'channels disagree'
       -- One channel that is stuck or out of range beside a working one has failed.
       WHEN status IN ('stuck', 'out of range') THEN
         CASE WHEN abs(channel_a - channel_b) > greatest({CLEAN_AIR}, abs(channel_a + channel_b) / 2)
@@ -23,9 +24,14 @@ days AS (
     avg(readings + flagged) FILTER (WHERE hours_ago >= 0) AS hourly_readings,
     count(*) FILTER (WHERE hours_ago >= 0 AND status NOT IN ('incomplete', 'no humidity')) AS complete,
     count(*) FILTER (WHERE status = 'no humidity') AS without_humidity,
+    count(*) FILTER (WHERE assumes_humidity) AS assumed_humidity,
     count(*) FILTER (WHERE fault = 'stuck') AS stuck,
     count(*) FILTER (WHERE fault = 'out of range') AS out_of_range,
     count(*) FILTER (WHERE fault = 'channels disagree') AS disagreeing,
+    count(fault) FILTER (WHERE status = 'one channel') AS one_channel,
+    count(*) FILTER (WHERE status = 'unconfirmed' AND hours_ago >= 0) AS unconfirmed,
+    min(start_s) FILTER (WHERE status = 'unconfirmed' AND hours_ago >= 0) AS first_unconfirmed_s,
+    avg(raw) FILTER (WHERE status = 'unconfirmed') AS unconfirmed_raw,
     count(fault) FILTER (WHERE hours_ago < {ONSET_HOURS}) AS newly_faulty,
     count(*) FILTER (WHERE fault = 'stuck' AND hours_ago < {ONSET_HOURS}) AS newly_stuck,
     min(start_s) FILTER (WHERE fault IS NOT NULL) AS first_fault_s,
