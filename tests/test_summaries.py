@@ -34,6 +34,8 @@ START = NOVEMBER - 2 * DAY
 END = NOVEMBER + 3 * DAY
 # Positions with their standard offsets in seconds. A sensor moves within one list.
 WHOLE_HOURS = [(34.05, -118.25, -28800), (37.34, -121.89, -28800), (39.74, -104.99, -25200)]
+# The model does not compare neighbours, so at most three sensors share a list.
+OTHER_WHOLE_HOURS = [(45.52, -122.68, -28800), (47.61, -122.33, -28800), (40.76, -111.89, -25200)]
 HALF_HOURS = [(28.6, 77.2, 19800), (26.9, 75.8, 19800), (34.53, 69.17, 16200)]
 QUARTER_HOURS = [(27.7, 85.3, 20700), (28.2, 84.0, 20700)]
 ZONES = ["UTC", "UTC", "America/Los_Angeles", "Asia/Kolkata", "Asia/Kathmandu"]
@@ -54,7 +56,7 @@ SENSORS = {
     "fast": Sensor(1, WHOLE_HOURS, jitter_ms=900, start=NOVEMBER - 10 * HOUR, end=NOVEMBER + 10 * HOUR),
     "steady": Sensor(120, WHOLE_HOURS),
     "jittering": Sensor(120, WHOLE_HOURS, jitter_ms=25_000),
-    "rounded": Sensor(80, WHOLE_HOURS, resolution_ms=60_000),
+    "rounded": Sensor(80, OTHER_WHOLE_HOURS, resolution_ms=60_000),
     "half": Sensor(150, HALF_HOURS, jitter_ms=4000),
     "quarter": Sensor(300, QUARTER_HOURS, jitter_ms=8000, resolution_ms=1000),
     # It continues into December, because the newest month is not compacted.
@@ -617,7 +619,7 @@ def test_views_from_summaries_equal_those_from_rows(table):
         f"SELECT site_id, parameter, utc, status, raw, value, readings, expected, flagged, latitude, site_status FROM {table}_checked",
         f"SELECT site_id, parameter, utc, value, readings, flagged FROM {table}_hourly",
         f"SELECT site_id, parameter, day, hours, value, aqi FROM {table}_daily",
-        f"SELECT site_id, parameter, last_utc, status, raw, value FROM {table}_current(at => '2024-11-02 21:47:11Z')",
+        f"SELECT site_id, parameter, last_utc, status, raw, value, latest FROM {table}_current(at => '2024-11-02 21:47:11Z')",
         f"SELECT site_id, first_utc, last_seen, readings, flagged, latitude FROM {table}_sites",
     ]
     declare = f"table declare {table} --site=site --latitude=lat --longitude=lon {options}"

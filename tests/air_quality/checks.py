@@ -148,3 +148,18 @@ def compare_channels(a, b):
             return status, [a, b]
     difference = abs(a.mean - b.mean)
     return "channels disagree" if difference > 5 and difference > 0.35 * (a.mean + b.mean) else "ok", [a, b]
+
+
+def epa(raw, humidity=50):
+    """Returns EPA's correction of a Plantower sensor's `atm` output."""
+    linear = (0.524 + 0.262 * min(1, max(0, (raw - 30) / 20))) * raw - 0.0862 * humidity + 5.75
+    weight = min(1, max(0, (raw - 210) / 50))
+    return (1 - weight) * linear + weight * (2.966 + 0.69 * raw + 0.000884 * raw**2)
+
+
+def calibrated_pm25(raw, intercept, slope, raw_max):
+    """Applies a line to a sensor without a default correction, as docs/analyse/calibration.md describes."""
+    on_line = max(0, intercept + slope * raw)
+    if raw <= raw_max:
+        return on_line
+    return max(on_line, min(0.9 * epa(raw), intercept + slope * raw_max + 2 * (epa(raw) - epa(raw_max))))

@@ -129,11 +129,8 @@ def check_parameter(site, parameter, offset_s, end=math.inf, shift_s=0):
         status, used = compare_channels(a, b) if second_seen >= utc - DAY else (a.status, [a])
         value = mean(channel.mean for channel in used) if status == "ok" else None
         if status == "ok" and site.calibrated_from and utc + shift_s >= site.calibrated_from:
-            if utc in humidity and humidity[utc].mean is not None:
-                value = max(0, 1 + 0.5 * value + 0.01 * humidity[utc].mean)
-            else:
-                status = "no humidity"
-                value = None
+            percent = humidity[utc].mean if utc in humidity else None
+            value = max(0, 1 + 0.5 * value + 0.01 * (50 if percent is None else percent))
         raw = mean(channel.raw for channel in used)
         readings = max(channel.readings for channel in used)
         expected = max(channel.expected or 0 for channel in used) or None

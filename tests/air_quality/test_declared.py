@@ -161,6 +161,8 @@ class Declared(unittest.TestCase):
     def test_conditions_limit_the_scan(self):
         self.declare_wide("pruned")
         self.assertRegex(self.overlay("sql \"SELECT * FROM pruned_hourly WHERE utc < '2024-11-01 12:00Z'\""), r"\b3 pruned")
+        # The first statement also reads the neighbours, whose verdicts are then cached.
+        self.rows_of("SELECT count(*) FROM pruned_daily WHERE site_id = '11' AND parameter = 'OZONE'")
         plan = self.overlay("sql \"EXPLAIN SELECT * FROM pruned_daily WHERE site_id = '12' AND parameter = 'OZONE'\"")
         self.assertEqual((plan.count("OverlayScanExec"), bool(re.search(r"sensor@\d+ = 12", plan))), (1, True), plan)
         self.assertEqual(self.rows_of("SELECT count(*) FROM pruned_daily WHERE parameter = 'CO'"), [(0,)])

@@ -184,9 +184,9 @@ class DeclaredValues(unittest.TestCase):
         self.overlay("table rename before later")
         self.assertEqual(self.rows_of("SELECT (SELECT count(*) FROM later_flags), count(*) FROM later_calibrations"), [(1, 0)])
         insert = "INSERT INTO later_calibrations (site_id, parameter, model) SELECT 'other ' || n, 'PM2.5', 'none' FROM generate_series({}) AS s(n)"
-        self.sql(insert.format("1, 10000"))
+        self.sql(insert.format("1, 40000"))
         self.sql("SELECT * FROM later_daily")
         self.sql(insert.format("0, 0"))
-        self.assertIn("limit is 10000", self.sql("SELECT * FROM later_daily", code=2))
+        self.assertIn("limit is 40000", self.sql("SELECT * FROM later_daily", code=2))
         self.sql("ALTER TABLE later_calibrations DROP COLUMN slope")
         self.assertIn("must hold the calibrations", self.sql("SELECT * FROM later_daily", code=2))

@@ -7,8 +7,9 @@ use crate::declaration::ColumnKind;
 use crate::supporting;
 use crate::table::{ColumnDef, ColumnRole, TableDefinition, TableSchema};
 
-/// The maximum number of calibrations of a table. Every query of a checked view reads them all.
-pub const ROWS_MAX: u64 = 10_000;
+/// The maximum number of calibrations of a table, which holds the daily fits of ten makes for ten years. Every query of
+/// a checked view reads them all.
+pub const ROWS_MAX: u64 = 40_000;
 
 /// The text that follows a table's name in the name of the table with its calibrations.
 pub const SUFFIX: &str = "_calibrations";
@@ -37,6 +38,9 @@ pub fn table() -> TableSchema {
         column("reference_site", DataType::Utf8, "the site of the reference of the fit"),
         column("note", DataType::Utf8, "a remark"),
         column("created_utc", time_type(), "when the row was added"),
+        column("make", DataType::Utf8, "limits a row for all sites to the sensors of one make"),
+        column("error_low", DataType::Float64, "the lower end of the 90% interval of ln(value + 5), as an offset"),
+        column("error_high", DataType::Float64, "the upper end of that interval; null if the error is unknown"),
     ];
     TableSchema::new(TableDefinition { columns, ..TableDefinition::default() }).expect("the definition is valid")
 }
@@ -57,6 +61,13 @@ pub fn check(table: &TableDefinition) -> Result<(), String> {
         ("slope", Number),
     ];
     required.into_iter().try_for_each(|(name, kind)| kind.check(table, name))?;
-    let optional = [("humidity_slope", Number), ("raw_min", Number), ("raw_max", Number), ("created_utc", Time)];
+    let optional = [
+        ("humidity_slope", Number),
+        ("raw_min", Number),
+        ("raw_max", Number),
+        ("created_utc", Time),
+        ("error_low", Number),
+        ("error_high", Number),
+    ];
     optional.into_iter().try_for_each(|(name, kind)| kind.check_if_present(table, name))
 }

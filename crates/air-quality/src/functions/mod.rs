@@ -4,6 +4,7 @@
 //! NULL if an argument is NULL, or if the rule defines no result for valid input.
 
 pub mod index_mean;
+pub mod index_warning;
 pub mod nowcast;
 pub mod nowcast_arguments;
 pub mod records;
@@ -37,7 +38,12 @@ use self::time_zones::StandardTime;
 pub fn sql_extension() -> SqlExtension {
     SqlExtension {
         scalar_functions: functions(),
-        window_functions: vec![nowcast::function(), index_mean::function(), site_problems::function()],
+        window_functions: vec![
+            nowcast::function(),
+            index_mean::function(),
+            index_warning::function(),
+            site_problems::function(),
+        ],
         rewrites: &[nowcast_arguments::rewrite],
         explain_missing_view: None,
     }
@@ -77,6 +83,7 @@ pub fn functions() -> Vec<Arc<ScalarUDF>> {
             |args| index(args, &indices::EUROPE),
         ),
         function("uk_daqi(parameter, value, unit)", READING, Int32, |args| index(args, &indices::UNITED_KINGDOM)),
+        function("uk_trigger(parameter, previous, newest, unit)", &[Text, Number, Number, Text], Int32, uk_trigger),
         function("india_aqi(parameter, value, unit)", READING, Int32, |args| index(args, &indices::INDIA)),
         function("aqhi(ozone_ppb, no2_ppb, pm25)", &[Number; 3], Int32, |args| {
             each_row::<Int32Array, _>(args, |row| Ok(numbers(args, row).map(indices::aqhi)))
@@ -200,6 +207,16 @@ fn aqi(args: &[ArrayRef]) -> Result<ArrayRef> {
             (None, _) => None,
         };
         Ok(standard.zip(finite(values, row)).and_then(|(standard, value)| pollutant.aqi(standard, value)))
+    })
+}
+
+fn uk_trigger(args: &[ArrayRef]) -> Result<ArrayRef> {
+    let mut parameters = Strings::new(&args[0], shared_parameter_name)?;
+    let mut units = Strings::new(&args[3], |name| Ok(name.parse::<Unit>().ok()))?;
+    each_row::<Int32Array, _>(args, |row| {
+        let Some(parameter) = parameters.get(row)? else { return Ok(None) };
+        let Some(unit) = units.get(row)?.flatten() else { return Ok(None) };
+        Ok(numbers(&args[1..], row).and_then(|hours| indices::uk_trigger(&parameter, hours, unit)))
     })
 }
 

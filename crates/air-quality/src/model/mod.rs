@@ -10,6 +10,7 @@ pub mod declared_value;
 pub(crate) mod expr_layout;
 pub mod layout;
 pub mod lookups;
+pub(crate) mod makes;
 pub(crate) mod network;
 pub mod site_columns;
 pub mod site_tables;

@@ -96,6 +96,14 @@ impl Member<'_> {
         })
     }
 
+    /// Returns whether any instrument of the table may be a reference.
+    pub fn may_have_references(&self) -> bool {
+        match self.layout.source {
+            Source::Column(column) => self.may_have(column, is_agency),
+            Source::Named { .. } => self.layout.is_reference,
+        }
+    }
+
     /// Returns `false` if the statistics show that no string of `column` meets `condition`.
     fn may_have(&self, column: &str, condition: impl Fn(&str) -> bool) -> bool {
         let Ok(index) = self.layout.schema.arrow().index_of(column) else { return true };

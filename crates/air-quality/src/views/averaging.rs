@@ -81,6 +81,7 @@ pub struct Day<'a> {
     statistic: &'a str,
     value: Option<f64>,
     mean: Option<f64>,
+    interval: Option<[f64; 2]>,
     aqi: Option<i32>,
     pub flagged: usize,
 }
@@ -97,6 +98,7 @@ impl Day<'_> {
             statistic: rules.statistic.name(),
             value: None,
             mean: None,
+            interval: None,
             aqi: None,
             flagged: 0,
         }
@@ -164,6 +166,8 @@ pub fn reduced_days(days: &[Day<'_>]) -> Reduced {
         ("complete", column::<BooleanArray, _, _>(days, |day| Some(day.is_complete))),
         ("statistic", text_column(days, |day| Some(day.statistic))),
         ("value", column::<Float64Array, _, _>(days, |day| day.value)),
+        ("value_low", column::<Float64Array, _, _>(days, |day| day.interval.map(|[low, _]| low))),
+        ("value_high", column::<Float64Array, _, _>(days, |day| day.interval.map(|[_, high]| high))),
         ("mean", column::<Float64Array, _, _>(days, |day| day.mean)),
         ("aqi", column::<Int32Array, _, _>(days, |day| day.aqi)),
         ("category", column::<Int8Array, _, _>(days, |day| category(day.aqi?.into()))),
@@ -229,6 +233,27 @@ impl Daily {
         }
     }
 
+    /// Gives `days` the statistics of the lower and the upper `ends` of their hours' intervals, if all hours have them.
+    ///
+    /// The errors of one day have common causes, so they are not assumed to cancel.
+    pub fn add_intervals(&self, ends: [Vec<Hour>; 2], rules: &Rules, days: &mut [Day<'_>]) {
+        let [lows, highs] = ends.map(|hours| {
+            let mut of_end = Vec::new();
+            self.summarize(hours, rules, &mut of_end);
+            of_end
+        });
+        for day in days {
+            if let Ok(index) = lows.binary_search_by_key(&day.day, |low| low.day)
+                && lows[index].hours == day.hours
+                && let (Some(value), Some(low), Some(high)) = (day.value, lows[index].value, highs[index].value)
+                // An 8-hour mean may include hours of another day, whose error is unknown.
+                && (low..=high).contains(&value)
+            {
+                day.interval = Some([low, high]);
+            }
+        }
+    }
+
     /// Appends a day for each date that has one of `hours`.
     fn summarize(&self, mut hours: Vec<Hour>, rules: &Rules, days: &mut Vec<Day<'_>>) {
         // Local time can go back if a site moves or its time zone changes.
@@ -253,6 +278,7 @@ impl Daily {
                 statistic: rules.statistic.name(),
                 value: summary.value,
                 mean: summary.mean,
+                interval: None,
                 aqi: self.aqi(rules, day, summary.value),
                 flagged: same_day.iter().map(|hour| hour.flagged).sum(),
             });
@@ -292,6 +318,7 @@ impl Daily {
             statistic,
             value,
             mean: value.filter(|_| statistic == Statistic::Mean.name()),
+            interval: None,
             aqi: self.aqi(rules, day, value.filter(|_| has_index)),
             flagged: 0,
         }

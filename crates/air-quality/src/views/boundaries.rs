@@ -11,6 +11,7 @@ use datafusion::common::Result;
 use overlay_air_rules::checks::Limits;
 use overlay_air_rules::kind::Kind;
 use overlay_air_rules::reading::Reading;
+use overlay_air_rules::warning::LATEST_S;
 use overlay_air_rules::{DAY_S, HOUR_S};
 use overlay_core::declaration::Checks;
 use overlay_engine::segment::{Boundaries, BoundarySource, SeriesBoundaries};
@@ -216,6 +217,7 @@ impl BoundarySource for ScanBoundaries {
             self.add_phase(&mut all, Some(site), last + 1);
             // The newest hour has the position of its last reading.
             Self::of_site(&mut all, Some(site)).instants.insert(last + self.shift_s);
+            Self::of_site(&mut all, Some(site)).instants.insert(last - LATEST_S + self.shift_s);
         }
         Ok(all)
     }

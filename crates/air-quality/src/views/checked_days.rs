@@ -9,7 +9,7 @@ use overlay_air_rules::daily::{MARGIN_HOURS, Statistic};
 use overlay_air_rules::{DAY_S, HOUR_S};
 use overlay_engine::series::reduction::{Arguments, Reduced, Reducer};
 
-use super::averaging::{Daily, DailyKind, Day, reduced_days, text_column};
+use super::averaging::{Daily, DailyKind, Day, Hour, reduced_days, text_column};
 use super::instruments::{
     CheckedSeries, Grid, HOUR_BYTES, Outcome, SeriesPeriod, Site, append, by_time, check_series, of_site,
 };
@@ -38,13 +38,16 @@ pub struct Name<'a> {
 struct Rows<'a> {
     days: Vec<Day<'a>>,
     names: Vec<Name<'a>>,
+    /// Whether the query reads `value_low` or `value_high`.
+    needs_intervals: bool,
 }
 
 impl Reducer for CheckedDays {
-    fn reduce(&self, inputs: &[Arguments], _: &Schema) -> Result<Reduced> {
+    fn reduce(&self, inputs: &[Arguments], output: &Schema) -> Result<Reduced> {
         let mut time_zone = self.reader.time_zones(inputs)?;
         let series_by_site = self.reader.sites(inputs);
-        let mut rows = Rows::default();
+        let needs_intervals = ["value_low", "value_high"].iter().any(|name| output.fields().find(name).is_some());
+        let mut rows = Rows { needs_intervals, ..Rows::default() };
         for series in &series_by_site {
             let site = Site::new(&self.reader, inputs, series);
             for parameter in site.parameters() {
@@ -142,6 +145,18 @@ pub fn name_columns(names: &[Name<'_>]) -> [(&'static str, ArrayRef); 5] {
     ]
 }
 
+/// Returns the hours with the lower ends of their intervals as values, and with the upper ends.
+fn interval_ends(outcomes: &[Outcome<'_>]) -> [Vec<Hour>; 2] {
+    let mut lows = Vec::new();
+    let mut highs = Vec::new();
+    for outcome in outcomes.iter().filter(|outcome| outcome.series.labels.daily.is_none()) {
+        let interval = outcome.interval();
+        lows.push(Hour { value: interval.map(|[low, _]| low), ..outcome.hour() });
+        highs.push(Hour { value: interval.map(|[_, high]| high), ..outcome.hour() });
+    }
+    [lows, highs]
+}
+
 fn has_same_unit<'a>(a: &Outcome<'a>, b: &Outcome<'a>) -> bool {
     std::ptr::eq(a.series, b.series) || a.series.labels.unit == b.series.labels.unit
 }
@@ -211,6 +226,9 @@ impl<'a> Rows<'a> {
         }
         let first = self.days.len();
         daily.add_days(hours, published, rules, &mut self.days);
+        if self.needs_intervals && outcomes.iter().any(|outcome| outcome.errors.is_some()) {
+            daily.add_intervals(interval_ends(outcomes), rules, &mut self.days[first..]);
+        }
         // Every day is made from outcomes, so it has a name.
         self.names.extend(self.days[first..].iter().map(|day| names[&(day.day, day.hours.is_none())].1));
     }

@@ -10,11 +10,13 @@ use arrow::datatypes::{Int32Type, Schema};
 use datafusion::common::Result;
 use overlay_air_rules::HOUR_S;
 use overlay_air_rules::reading::Reading;
+use overlay_air_rules::warning;
 use overlay_engine::series::reduction::{Arguments, Reduced, Reducer};
 
 use super::arguments::Label;
 use super::averaging::{column, text_column};
 use super::instruments::{Grid, HOUR_BYTES, Outcome, Site, append, check_series, of_site};
+use super::latest::Latest;
 use super::site_readings::{Series, SiteReader};
 use crate::functions::time_zones::StandardTime;
 use crate::model::site_tables::OUTDOOR;
@@ -35,6 +37,8 @@ struct Rows<'a> {
     outcomes: Vec<Outcome<'a>>,
     /// For each, the start of the last reading of its site and parameter.
     last_utc: Vec<i64>,
+    /// The column `latest`. It ends with the last row that has one.
+    latest: Vec<Option<f64>>,
 }
 
 impl Reducer for CheckedHours {
@@ -56,6 +60,10 @@ impl Reducer for CheckedHours {
             if output.fields().find(name).is_some() {
                 columns.push((name, build(&rows.outcomes, &rows.last_utc)));
             }
+        }
+        if output.fields().find("latest").is_some() {
+            rows.latest.resize(rows.outcomes.len(), None);
+            columns.push(("latest", Arc::new(Float64Array::from(rows.latest)) as ArrayRef));
         }
         Ok(Reduced { rows: UInt32Array::from_iter_values(rows.outcomes.iter().map(|row| row.window.row)), columns })
     }
@@ -83,10 +91,16 @@ impl CheckedHours {
         let is_rolling = self.recent_from.is_some() && latest.limits.is_frequent(until_last);
         let grid = if is_rolling { Grid::EndingAt(last_utc) } else { Grid::Clock };
         let oldest = first_time_from(parameter, from);
+        let can_warn = self.recent_from.is_some() && warning::PARAMETERS.contains(&latest.labels.parameter);
+        let mut levels = Vec::new();
         let mut outcomes = Vec::new();
         for instrument in parameter.chunk_by(Series::has_same_instrument) {
             let periods = check_series(instrument, grid, oldest, time_zone)?;
-            append(&mut outcomes, site.outcomes(&periods)?);
+            let hours = site.outcomes(&periods)?;
+            if can_warn {
+                levels.extend(Latest::of_instrument(site, &periods, &hours, grid)?);
+            }
+            append(&mut outcomes, hours);
         }
         outcomes.retain(|outcome| outcome.readings + outcome.flagged > 0);
         if !outcomes.is_sorted_by(|a, b| a.window.start < b.window.start) {
@@ -97,6 +111,10 @@ impl CheckedHours {
             for outcome in &mut outcomes {
                 outcome.window.row = self.describing_row(outcome, parameter, site.inputs);
             }
+        }
+        if let Some(level) = outcomes.last().and_then(|newest| Latest::of_site(&levels, newest)) {
+            rows.latest.resize(rows.outcomes.len() + outcomes.len() - 1, None);
+            rows.latest.push(Some(level));
         }
         append(&mut rows.outcomes, outcomes);
         rows.last_utc.resize(rows.outcomes.len(), last_utc);
@@ -162,9 +180,10 @@ fn first_time_from(parameter: &[Series<'_>], from: i64) -> i64 {
 /// Builds a column from the fields of [`Rows`].
 type BuildColumn = fn(&[Outcome<'_>], &[i64]) -> ArrayRef;
 
-const COLUMNS: [(&str, BuildColumn); 19] = [
+const COLUMNS: [(&str, BuildColumn); 26] = [
     ("source", |rows, _| text_column(rows, |row| Some(row.series.labels.source))),
     ("utc", |rows, _| instants(rows.iter().map(|row| row.window.utc).collect())),
+    ("start", |rows, _| instants(rows.iter().map(|row| row.window.start).collect())),
     ("parameter", |rows, _| text_column(rows, |row| Some(row.series.labels.parameter))),
     ("unit", |rows, _| text_column(rows, |row| row.series.labels.unit)),
     ("local_time", |rows, _| column::<TimestampSecondArray, _, _>(rows, |row| Some(row.window.local))),
@@ -180,6 +199,12 @@ const COLUMNS: [(&str, BuildColumn); 19] = [
     ("channel_b", |rows, _| column::<Float64Array, _, _>(rows, |row| row.channels[1])),
     ("humidity", |rows, _| column::<Float64Array, _, _>(rows, |row| row.humidity)),
     ("is_agency", |rows, _| column::<BooleanArray, _, _>(rows, |row| Some(row.series.limits.is_agency))),
+    ("value_low", |rows, _| column::<Float64Array, _, _>(rows, |row| row.interval().map(|[low, _]| low))),
+    ("value_high", |rows, _| column::<Float64Array, _, _>(rows, |row| row.interval().map(|[_, high]| high))),
+    ("baseline", |rows, _| column::<Float64Array, _, _>(rows, Outcome::baseline)),
+    ("correction", |rows, _| text_column(rows, |row| row.instrument().correction())),
+    ("reference", |rows, _| text_column(rows, |row| row.stored?.reference.as_deref())),
+    ("make", |rows, _| text_column(rows, |row| Some(row.series.make.as_str()).filter(|make| !make.is_empty()))),
     ("hours_ago", hours_ago),
     ("last_utc", |_, last_utc| instants(last_utc.to_vec())),
 ];

@@ -4,16 +4,20 @@
 use std::ops::Range;
 
 use datafusion::common::Result;
+use overlay_air_rules::calibration::model::{Curve, Instrument, Model};
+use overlay_air_rules::calibration::uncertainty::Errors;
 use overlay_air_rules::checks::{HUMIDITY, HUMIDITY_RANGE, Hours, Period, Status, Window, remove_absent_channel};
 use overlay_air_rules::kind::WeightedMean;
+use overlay_air_rules::neighbours::{Level, Scale, Verdict};
 use overlay_air_rules::reading::Reading;
 use overlay_air_rules::{DAY_S, HOUR_S};
 use overlay_engine::series::reduction::Arguments;
 
 use super::averaging::{Hour, day_of_daily_reading};
-use super::site_readings::{CF_1, Channel, Series, SiteReader};
+use super::site_readings::{Channel, Series, SiteReader};
+use super::verdicts::Finding;
 use crate::functions::time_zones::StandardTime;
-use crate::model::calibrations::{Calibration, Model};
+use crate::model::calibrations::{Applicable, Calibration, EPA_NAME};
 
 /// The memory for one hour of one series: its period, and its outcome for the instrument, the parameter and the view.
 pub const HOUR_BYTES: usize = size_of::<Period>() + 3 * size_of::<Outcome<'static>>();
@@ -59,7 +63,10 @@ pub struct Outcome<'a> {
     pub uncalibrated: Option<f64>,
     pub value: Option<f64>,
     pub calibration: Option<&'a str>,
-    /// Set only where the calibration needs it.
+    /// The stored calibration, and its errors if they describe this hour.
+    pub stored: Option<&'a Calibration>,
+    pub errors: Option<&'a Errors>,
+    /// Set only where the calibration or the default correction needs it.
     pub humidity: Option<f64>,
     pub readings: usize,
     pub expected: Option<usize>,
@@ -73,11 +80,9 @@ impl<'a> Site<'a> {
         Site { reader, inputs, series }
     }
 
-    /// Returns the ID of the site, given one of its series. It is read only if there are calibrations.
+    /// Returns the ID of the site, given one of its series. It is read only for calibrations and verdicts.
     fn id(&self, series: &Series<'_>) -> &'a str {
-        let input = &self.inputs[series.table];
-        let row = series.readings[0].row as usize - input.first_row;
-        self.reader.tables[series.table].site.get(&input.columns, row).unwrap_or_default()
+        self.reader.site_id(self.inputs, series)
     }
 
     /// Returns the series of each parameter that the view shows.
@@ -95,35 +100,61 @@ impl<'a> Site<'a> {
         let Some((series, _)) = checked.iter().find(|(_, periods)| !periods.is_empty()) else { return Ok(Vec::new()) };
         let calibrations = match &self.reader.calibrations {
             Some(all) => all.of(self.id(series), series.labels.parameter, series.limits.is_agency)?,
-            None => Vec::new(),
+            None => Applicable::default(),
         };
         let mut hygrometers = self.hygrometers(series);
         let mut outcomes = choose(checked);
+        self.apply_verdicts(&mut outcomes, checked)?;
         for outcome in &mut outcomes {
             Self::calibrate(outcome, &calibrations, &mut hygrometers);
         }
         Ok(outcomes)
     }
 
-    fn calibrate(outcome: &mut Outcome<'a>, calibrations: &[&'a Calibration], hygrometers: &mut [Hygrometer<'a>]) {
-        let Some(mean) = outcome.uncalibrated else { return };
-        let mut model: &'a Model =
-            match calibrations.iter().copied().find(|row| row.times.contains(&outcome.window.utc)) {
-                Some(row) => &row.model,
-                None if outcome.series.is_corrected => &EPA,
-                None => return,
-            };
-        if matches!(model, Model::Epa) && outcome.series.labels.variant == Some(CF_1) {
-            model = &EPA_CF_1;
-        }
-        if model.needs_humidity() {
+    fn calibrate(outcome: &mut Outcome<'a>, calibrations: &Applicable<'a>, hygrometers: &mut [Hygrometer<'a>]) {
+        // An unconfirmed hour has an uncalibrated mean, but must stay without a value.
+        let Some(mean) = outcome.value else { return };
+        let instrument = outcome.instrument();
+        outcome.stored = calibrations.at(outcome.window.utc, &outcome.series.make);
+        let (model, name) = match outcome.stored {
+            Some(row) => (&row.model, row.name.as_deref()),
+            None if instrument.is_corrected => (&Model::Epa, Some(EPA_NAME)),
+            None => return,
+        };
+        if model.needs_humidity() || instrument.is_corrected {
             outcome.humidity = humidity(hygrometers, outcome.window);
         }
-        outcome.calibration = model.name();
-        (outcome.status, outcome.value) = model.apply(mean, outcome.humidity);
-        if outcome.calibration.is_some() && outcome.series.limits.micrograms.is_some() {
-            outcome.value = outcome.value.map(|value| value.max(0.0));
+        if model.is_tested_at(mean, outcome.humidity) {
+            outcome.errors = outcome.stored.and_then(|row| row.errors.as_ref());
         }
+        let (status, value) = model.apply(instrument, mean, outcome.humidity);
+        outcome.status = outcome.status.min(status);
+        outcome.value = value;
+        outcome.calibration = name;
+    }
+
+    /// Withholds the ascending `outcomes` that the neighbours contradict, and uses the channels that they confirm.
+    fn apply_verdicts(&self, outcomes: &mut [Outcome<'a>], checked: &[CheckedSeries<'a>]) -> Result<()> {
+        let Some(verdicts) = &self.reader.verdicts else { return Ok(()) };
+        let Some((first, last)) = outcomes.first().zip(outcomes.last()) else { return Ok(()) };
+        let series = first.series;
+        if series.limits.is_agency || series.labels.daily.is_some() {
+            return Ok(());
+        }
+        let findings = verdicts.of(self.id(series), series.labels.parameter, first.window.start, last.window.start)?;
+        for outcome in outcomes {
+            let Some(finding) = Finding::at(&findings, outcome.window) else { continue };
+            match outcome.level().and_then(|level| finding.verdict_on(level)) {
+                Some(Verdict::TooHigh | Verdict::TooLow) => {
+                    outcome.status = Status::Unconfirmed;
+                    outcome.value = None;
+                }
+                Some(Verdict::ChannelA) => outcome.use_channel(Channel::A, checked),
+                Some(Verdict::ChannelB) => outcome.use_channel(Channel::B, checked),
+                None => {}
+            }
+        }
+        Ok(())
     }
 
     /// Returns the series of humidity that can correct `measured`.
@@ -165,13 +196,31 @@ fn humidity(hygrometers: &mut [Hygrometer<'_>], window: Window) -> Option<f64> {
     total.mean()
 }
 
-static EPA: Model = Model::Epa;
-static EPA_CF_1: Model = Model::EpaCf1;
-
 impl<'a> Outcome<'a> {
     /// Orders outcomes so that those with a reading come first, and then those with a flagged one.
     pub fn absence(&self) -> (bool, bool) {
         (self.readings == 0, self.readings + self.flagged == 0)
+    }
+
+    /// Describes the instrument for a correction.
+    pub fn instrument(&self) -> Instrument {
+        let Series { labels, limits, is_corrected, .. } = self.series;
+        let curve = if limits.is_agency { None } else { Curve::of(labels.parameter, labels.variant) };
+        Instrument { micrograms: limits.micrograms, curve, is_corrected: *is_corrected }
+    }
+
+    /// Returns the value that the hour would have without a stored calibration.
+    pub fn baseline(&self) -> Option<f64> {
+        if self.stored.is_none() {
+            return self.value;
+        }
+        Some(self.instrument().baseline(self.uncalibrated?, self.humidity))
+    }
+
+    /// Returns the ends of the 90% interval of the value, if its error is known.
+    pub fn interval(&self) -> Option<[f64; 2]> {
+        let [low, high] = self.errors?.around(self.value?);
+        Some([if self.series.limits.micrograms.is_some() { low.max(0.0) } else { low }, high])
     }
 
     /// Returns the hour as the daily rules take it. Flagged readings are counted by series instead.
@@ -179,6 +228,29 @@ impl<'a> Outcome<'a> {
         let Outcome { window: Window { row, utc, local, .. }, readings, value, is_calm, .. } = *self;
         let value = if is_calm { None } else { value };
         Hour { row: row as usize, utc, local, readings, flagged: 0, value, is_calm }
+    }
+
+    /// Returns the level that is compared with the neighbours, unless the hour has failed another check.
+    fn level(&self) -> Option<Level> {
+        let scale = Scale::of(self.series.labels.parameter, self.series.labels.unit.unwrap_or_default())?;
+        if self.status == Status::ChannelsDisagree {
+            return Some(Level::Channels([scale.apply(self.channels[0]?), scale.apply(self.channels[1]?)]));
+        }
+        Some(Level::One(scale.apply(self.uncalibrated?)))
+    }
+
+    /// Takes the value of a pair from one of its channels, which are among `checked`.
+    fn use_channel(&mut self, channel: Channel, checked: &[CheckedSeries<'a>]) {
+        let chosen = checked.iter().find(|(series, _)| match channel {
+            Channel::A => std::ptr::eq(*series, self.series),
+            Channel::B => series.channel == Some(channel) && series.alternative == self.series.alternative,
+        });
+        let Some((series, periods)) = chosen else { return };
+        let Ok(index) = periods.binary_search_by_key(&self.window.start, |period| period.window.start) else { return };
+        self.series = series;
+        self.status = Status::OneChannel;
+        self.uncalibrated = periods[index].mean;
+        self.value = self.uncalibrated;
     }
 
     #[inline(always)]
@@ -199,6 +271,8 @@ impl<'a> Outcome<'a> {
             uncalibrated: value,
             value,
             calibration: None,
+            stored: None,
+            errors: None,
             humidity: None,
             readings,
             expected,
@@ -299,6 +373,7 @@ pub fn of_site<'a>(instruments: &[Outcome<'a>]) -> Outcome<'a> {
         raw: rules.kind.average(used.clone().filter_map(|outcome| outcome.raw)).1,
         uncalibrated: rules.kind.average(used.clone().filter_map(|outcome| outcome.uncalibrated)).1,
         value: rules.kind.average(used.clone().filter_map(|outcome| outcome.value)).1,
+        errors: if used.clone().all(|outcome| outcome.errors == lead.errors) { lead.errors } else { None },
         readings: used.clone().map(|outcome| outcome.readings).sum(),
         expected: used.map(|outcome| outcome.expected).sum(),
         flagged,

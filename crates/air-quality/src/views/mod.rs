@@ -4,7 +4,7 @@
 //! - `summaries` makes those scans read segments of hours, which end at the `boundaries` that the view needs.
 //! - `averaging` reduces a series to hours and days without checks, apart from the `dependent_hours`.
 //! - `site_readings` divides the rows of a site into series, and `instruments` checks and calibrates them, for
-//!   `checked_hours` and `checked_days`.
+//!   `checked_hours` and `checked_days`. It applies the `verdicts` of their neighbours. `latest` adds the level of the last minutes.
 //!
 //! The console also reads views that are not listed, so that it has no rules of its own.
 
@@ -17,10 +17,12 @@ pub mod current;
 mod dependent_hours;
 pub mod health;
 mod instruments;
+mod latest;
 mod plans;
 pub(crate) mod site_readings;
 pub(crate) mod sites;
 mod summaries;
+mod verdicts;
 
 use std::sync::{Arc, LazyLock};
 
@@ -42,7 +44,7 @@ use self::averaging::{Daily, Hourly};
 use self::checked_days::CheckedDays;
 use self::checked_hours::CheckedHours;
 use self::dependent_hours::DependentHours;
-use self::plans::Plans;
+use self::plans::{HOUR_MARGIN_S, Plans};
 use self::sites::{CLOCK_LEAD_MAX_S, Sites};
 use crate::functions::scalar::{WALL_CLOCK_TYPE, instant_type};
 use crate::functions::{parse_standard, sql_extension};
@@ -55,7 +57,8 @@ pub fn extension() -> Extension {
     Extension { sql, views: &VIEWS }
 }
 
-pub static VIEWS: [View; 9] = [
+pub static VIEWS: [View; 10] = [
+    health::calibrations::VIEW,
     health::VIEW,
     View {
         suffix: "_sites",
@@ -83,21 +86,21 @@ pub static VIEWS: [View; 9] = [
         suffix: "_checked",
         applies_to: has_views,
         listed_schema: Some(|| CHECKED.clone()),
-        parameters: &[],
+        parameters: &["neighbours"],
         define: checked,
     },
     View {
         suffix: "_recent",
         applies_to: has_views,
         listed_schema: None,
-        parameters: &["hours", "at"],
+        parameters: &["hours", "at", "neighbours"],
         define: recent,
     },
     View {
         suffix: "_daily",
         applies_to: has_views,
         listed_schema: Some(|| DAILY.clone()),
-        parameters: &["hours_min", "standard"],
+        parameters: &["hours_min", "standard", "neighbours"],
         define: daily,
     },
     View {
@@ -148,6 +151,7 @@ static RECENT: LazyLock<TableSchema> = LazyLock::new(|| {
     let mut columns = checked_columns(ColumnRole::Field);
     columns.push(field("hours_ago", DataType::Int64, "0 for the newest hour of the site and parameter"));
     columns.push(field("last_utc", instant_type(), "start of the last reading of the site and parameter"));
+    columns.push(latest());
     schema(columns)
 });
 
@@ -162,6 +166,8 @@ static DAILY: LazyLock<TableSchema> = LazyLock::new(|| {
         field("statistic", dictionary_type(), "mean, sum, max 1-hour mean or max 8-hour mean"),
         field("mean", DataType::Float64, "mean of the hours, not truncated"),
         field("duration", DataType::Int64, "86400 seconds, unless a published reading has another length"),
+        field("value_low", DataType::Float64, "the statistic of the hours' value_low; null unless all have one"),
+        field("value_high", DataType::Float64, "the statistic of the hours' value_high; null unless all have one"),
     ])
 });
 
@@ -199,14 +205,23 @@ fn site_details(table: &QueryTable, tables: &QueryTables, _: &ViewArguments) -> 
 fn hourly(table: &QueryTable, tables: &QueryTables, _: &ViewArguments) -> Result<ViewDefinition, SqlError> {
     let network = PinnedNetwork::of(table, tables)?;
     let dependent = |reader| Arc::new(DependentHours::new(reader)) as Arc<dyn Reducer>;
-    let parts = Plans::new(&network, 2 * HOUR_S)?.by_series(Arc::new(Hourly), &dependent, LOOK_BACK_S);
+    let parts = Plans::new(&network, HOUR_MARGIN_S)?.by_series(Arc::new(Hourly), &dependent, LOOK_BACK_S);
     Ok(ViewDefinition::Series { parts, schema: HOURLY.clone() })
 }
 
-fn checked(table: &QueryTable, tables: &QueryTables, _: &ViewArguments) -> Result<ViewDefinition, SqlError> {
+/// Adds the verdicts of the neighbours to `plans`, unless the argument `neighbours` is false.
+fn with_neighbours<'a>(plans: Plans<'a>, arguments: &ViewArguments) -> Result<Plans<'a>, SqlError> {
+    match arguments.get("neighbours").map(String::as_str) {
+        None | Some("true") => plans.with_neighbours(),
+        Some("false") => Ok(plans),
+        Some(other) => Err(format!("neighbours must be true or false, not {other}").into()),
+    }
+}
+
+fn checked(table: &QueryTable, tables: &QueryTables, arguments: &ViewArguments) -> Result<ViewDefinition, SqlError> {
     let reducer = |reader| Arc::new(CheckedHours { reader, recent_from: None }) as Arc<dyn Reducer>;
     let network = PinnedNetwork::of(table, tables)?;
-    let parts = Plans::new(&network, 2 * HOUR_S)?.by_site(&reducer, LOOK_BACK_S);
+    let parts = with_neighbours(Plans::new(&network, HOUR_MARGIN_S)?, arguments)?.by_site(&reducer, LOOK_BACK_S);
     Ok(ViewDefinition::Series { parts, schema: CHECKED.clone() })
 }
 
@@ -224,7 +239,7 @@ fn recent(table: &QueryTable, tables: &QueryTables, arguments: &ViewArguments) -
     let network = PinnedNetwork::of(table, tables)?;
     let plans = Plans::new(&network, 0)?.recent(from, at + CLOCK_LEAD_MAX_S);
     let reducer = |reader| Arc::new(CheckedHours { reader, recent_from: Some(from) }) as Arc<dyn Reducer>;
-    let parts = plans.ok_or_else(invalid)?.by_site(&reducer, 0);
+    let parts = with_neighbours(plans.ok_or_else(invalid)?, arguments)?.by_site(&reducer, 0);
     Ok(ViewDefinition::Series { parts, schema: RECENT.clone() })
 }
 
@@ -241,7 +256,7 @@ fn daily(table: &QueryTable, tables: &QueryTables, arguments: &ViewArguments) ->
     // starts 7 hours before midnight, so this also covers the look-back of its checks.
     let margin_s = 31 * HOUR_S + DAY_S;
     let network = PinnedNetwork::of(table, tables)?;
-    let plans = Plans::new(&network, margin_s)?;
+    let plans = with_neighbours(Plans::new(&network, margin_s)?, arguments)?;
     let reducer = |reader| Arc::new(CheckedDays { reader, daily }) as Arc<dyn Reducer>;
     let parts = match &network.members[..] {
         // Without checks, calibrations and overlaps, each series can be read and computed by itself, which is faster.
@@ -258,11 +273,17 @@ fn current_schema() -> TableSchema {
         field("last_utc", instant_type(), "start of the pollutant's last reading"),
         field("raw", DataType::Float64, "mean of the newest hour, before checks and calibration"),
         field("value", DataType::Float64, "checked concentration, averaged as the index requires; null if unusable"),
-        field("status", dictionary_type(), "ok, extrapolated, or the reason why there is no index"),
+        field("value_low", DataType::Float64, "lower end of the 90% interval of value; null if its error is unknown"),
+        field("value_high", DataType::Float64, "upper end of that interval"),
+        field("status", dictionary_type(), "ok, extrapolated, one channel, or the reason why there is no index"),
         field("calibration", dictionary_type(), "calibration of the newest hour"),
         field("aqi", DataType::Int32, "US AQI of value, or the index that the argument index names"),
         field("category", DataType::Int8, "category of aqi, from 1"),
         field("category_name", dictionary_type(), "name of the category"),
+        latest(),
+        field("warning", dictionary_type(), "rising or nearby, if the latest readings are much worse than aqi"),
+        field("warning_value", DataType::Float64, "level of those readings in µg/m³"),
+        field("warning_aqi", DataType::Int32, "index that this level would have if it lasted"),
     ];
     let states = vec![
         field("site_status", dictionary_type(), "outdoor, indoor, private or retired"),
@@ -277,7 +298,7 @@ fn checked_columns(utc_role: ColumnRole) -> Vec<ColumnDef> {
         ColumnDef::new("utc", instant_type(), utc_role).described("start of the hour"),
         field("local_time", WALL_CLOCK_TYPE, "start of the hour in local standard time"),
         field("raw", DataType::Float64, "mean of the readings that are not flagged"),
-        field("value", DataType::Float64, "checked and calibrated mean; null unless status is ok or extrapolated"),
+        field("value", DataType::Float64, "checked and calibrated mean; null if the hour has failed a check"),
         field("status", dictionary_type(), "ok, extrapolated, or the first check that failed"),
         field("calibration", dictionary_type(), "the calibration of value, if any"),
         field("uncalibrated", DataType::Float64, "checked mean before the calibration"),
@@ -286,10 +307,20 @@ fn checked_columns(utc_role: ColumnRole) -> Vec<ColumnDef> {
         flagged(),
         field("channel_a", DataType::Float64, "raw mean of the first channel"),
         field("channel_b", DataType::Float64, "raw mean of the second channel"),
-        field("humidity", DataType::Float64, "mean relative humidity, if the calibration needs it"),
+        field("humidity", DataType::Float64, "mean relative humidity, if value or baseline needs it"),
         field("is_agency", DataType::Boolean, "whether an agency has checked the readings, so that only flags apply"),
+        field("make", dictionary_type(), "the group of sensors that can share a calibration; null for an agency"),
+        field("value_low", DataType::Float64, "lower end of the 90% interval of value; null if the error is unknown"),
+        field("value_high", DataType::Float64, "upper end of that interval"),
+        field("baseline", DataType::Float64, "the value without a stored calibration"),
+        field("correction", dictionary_type(), "atm or cf_1, if baseline has that form of EPA's correction"),
+        field("reference", dictionary_type(), "TABLE:SITE or TABLE, to which the calibration was fitted"),
     ];
     [copied(&["source", "site_id", "parameter", "unit"]), computed, copied(&SITE)].concat()
+}
+
+fn latest() -> ColumnDef {
+    field("latest", DataType::Float64, "calibrated level of PM2.5 or PM10 in the last minutes, or in the newest hour")
 }
 
 fn flagged() -> ColumnDef {

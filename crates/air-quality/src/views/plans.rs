@@ -11,14 +11,18 @@ use overlay_air_rules::HOUR_S;
 use overlay_air_rules::checks::{HUMIDITY, LOOK_BACK_S};
 use overlay_air_rules::kind::{DEPENDENT_PARAMETERS, Kind, WIND_SPEEDS};
 use overlay_air_rules::names::{parameter_name, unit_name};
+use overlay_air_rules::neighbours;
 use overlay_core::api::sql_state::SqlError;
 use overlay_core::declaration::Term;
 use overlay_engine::series::reduction::{Normalizer, Reducer};
+use overlay_planner::tables::comparison::Comparison;
 use overlay_planner::tables::series_view::{InnerKey, Lookup, SeriesScan, SeriesView};
 
 use super::arguments::{ArgumentList, Label};
+use super::checked_hours::CheckedHours;
 use super::site_readings::{Input, Parameters, SiteReader, TableReader};
 use super::summaries::{Summarized, ViewBoundaries};
+use super::verdicts::{self, COMPARED, Verdicts};
 use crate::model::calibrations::Calibrations;
 use crate::model::expr_layout::{ExprLayout, ValueExprs, starts_between};
 use crate::model::layout::{Layout, Source, Value, common_unit};
@@ -26,16 +30,22 @@ use crate::model::lookups::{FlagRules, text};
 use crate::model::network::{Member, PinnedNetwork};
 use crate::model::site_columns::SiteColumns;
 
+/// The [`SeriesScan::margin_s`] of a view of hours.
+pub const HOUR_MARGIN_S: i64 = 2 * HOUR_S;
+
 /// Creates the reducer of a part that is computed by site.
 pub type SiteReducer<'a> = &'a dyn Fn(SiteReader) -> Arc<dyn Reducer>;
 
 /// Plans the parts of one view of a network.
 pub struct Plans<'a> {
+    network: &'a PinnedNetwork<'a>,
     tables: Vec<Table<'a>>,
     /// The flags and the sites.
     lookups: Vec<Lookup>,
     calibrations: Option<(Lookup, Arc<Calibrations>)>,
     boundaries: ViewBoundaries,
+    /// Plans the hours from which the neighbours' verdicts are made, if the view has those.
+    compared: Option<Box<Plans<'a>>>,
 }
 
 struct Table<'a> {
@@ -68,7 +78,27 @@ impl<'a> Plans<'a> {
                 margin_s: margin_s + layout.time_margin_s(),
             });
         }
-        Ok(Plans { tables, lookups, calibrations: network.calibrations.map(Calibrations::lookup), boundaries })
+        Ok(Plans {
+            network,
+            tables,
+            lookups,
+            calibrations: network.calibrations.map(Calibrations::lookup),
+            boundaries,
+            compared: None,
+        })
+    }
+
+    /// Makes [`Self::by_site`] apply the verdicts of the neighbours, unless no sensor can have a position.
+    pub fn with_neighbours(mut self) -> Result<Plans<'a>, SqlError> {
+        let network = self.network;
+        let mut sensors = network.members.iter().filter(|member| !member.has_only_references());
+        if sensors.any(|member| member.layout.properties.position.is_some() || !network.sites.is_empty()) {
+            let mut compared = Plans::new(network, HOUR_MARGIN_S)?;
+            compared.calibrations = None;
+            compared.boundaries.period = self.boundaries.period.clone();
+            self.compared = Some(Box::new(compared));
+        }
+        Ok(self)
     }
 
     /// Prepares `NAME_recent` for the readings from `from` to `last`, in Unix seconds. Returns `None` if a table cannot
@@ -98,7 +128,12 @@ impl<'a> Plans<'a> {
             for (index, value) in table.member.layout.values.iter().enumerate() {
                 if value.parameter().is_none_or(|name| !DEPENDENT_PARAMETERS.contains(&name)) {
                     let scans = vec![table.series_scan(index, &self.boundaries)];
-                    parts.push(SeriesView { scans, reducer: Arc::clone(&reducer), lookups: self.lookups.clone() });
+                    parts.push(SeriesView {
+                        scans,
+                        reducer: Arc::clone(&reducer),
+                        lookups: self.lookups.clone(),
+                        comparison: None,
+                    });
                 }
             }
         }
@@ -129,11 +164,17 @@ impl<'a> Plans<'a> {
             return None;
         }
         let (lookup, calibrations) = self.calibrations.clone().unzip();
+        let (comparison, verdicts) = self.comparison(&parameters).unzip();
         let mut scans = Vec::new();
         let mut readers = Vec::new();
         let last_readings = Arc::default();
         for (table, summarized) in tables.iter().zip(self.summarized(&tables, &parameters)) {
-            let (mut scan, reader) = table.site_scan(&parameters, calibrations.is_some(), summarized.as_ref());
+            let (mut scan, mut reader) = table.site_scan(&parameters, calibrations.is_some(), summarized.as_ref());
+            if verdicts.is_some() {
+                let mut arguments = ArgumentList(scan.arguments);
+                reader.site = arguments.label(&table.exprs.site_id);
+                scan.arguments = arguments.0;
+            }
             if let Some(summarized) = summarized {
                 summarized.convert(&mut scan, &self.boundaries, &|name| parameters.contains(name), &last_readings);
             }
@@ -151,8 +192,29 @@ impl<'a> Plans<'a> {
             Parameters::Only(name) => common_unit(self.tables.iter().map(|table| &table.member.layout), name),
             Parameters::Except(_) => None,
         };
-        let reducer = reducer(SiteReader { tables: readers, parameters, unit, calibrations });
-        Some(SeriesView { scans, reducer, lookups: self.lookups.iter().cloned().chain(lookup).collect() })
+        let reducer = reducer(SiteReader { tables: readers, parameters, unit, verdicts, calibrations });
+        Some(SeriesView { scans, reducer, lookups: self.lookups.iter().cloned().chain(lookup).collect(), comparison })
+    }
+
+    /// Returns the comparison of the sites that have `parameters`, and its results, or `None` if no verdict is possible.
+    fn comparison(&self, parameters: &Parameters) -> Option<(Box<Comparison>, Arc<Verdicts>)> {
+        let compared = self.compared.as_ref()?;
+        let judged = Vec::from_iter(neighbours::PARAMETERS.into_iter().filter(|name| parameters.contains(name)));
+        let mut members = self.tables.iter().map(|table| table.member);
+        if !members.any(|member| member.may_measure(|name| judged.contains(&name)) && !member.has_only_references()) {
+            return None;
+        }
+        let conditions = match parameters {
+            Parameters::Only(_) if judged.is_empty() => return None,
+            Parameters::Only(_) => Vec::new(),
+            Parameters::Except(_) => vec![is_one_of(&ident("parameter"), &judged)?],
+        };
+        let reducer = |reader| Arc::new(CheckedHours { reader, recent_from: None }) as Arc<dyn Reducer>;
+        let input = compared.site_part(parameters.clone(), &reducer, LOOK_BACK_S + verdicts::LOOK_BACK_S)?;
+        let identity = format!("neighbours {judged:?} {:?}", self.network.site_tables());
+        let verdicts = Arc::new(Verdicts::new(self.boundaries.flags.clone()));
+        let comparer = Arc::<Verdicts>::clone(&verdicts);
+        Some((Box::new(Comparison { input, schema: COMPARED.clone(), conditions, identity, comparer }), verdicts))
     }
 
     /// Returns the summaries that the part for `parameters` reads of each of `tables`.
@@ -323,6 +385,7 @@ impl Table<'_> {
                 checks: layout.values[index].definition.checks.clone(),
                 limits: Default::default(),
                 first_channel: layout.values[index].first_channel,
+                column: layout.values[layout.values[index].first_channel.unwrap_or(index)].definition.column.clone(),
             });
         }
         let reader = TableReader {

@@ -21,14 +21,16 @@ use overlay_engine::series::reduction::Arguments;
 
 use super::arguments::{Label, SegmentArguments};
 use super::averaging::{DAILY_DURATION_MIN_S, DailyKind, INCOMPLETE_FLAG};
+use super::verdicts::Verdicts;
 use crate::functions::scalar::values_or_nan;
 use crate::functions::time_zones::StandardTime;
 use crate::model::calibrations::Calibrations;
+use crate::model::makes;
 
 /// The `source` of PurpleAir's files, and the variants to which EPA's correction applies, from the preferred one.
 const PURPLEAIR: &str = "purpleair";
 pub const CORRECTED_VARIANTS: [&str; 2] = ["atm", CF_1];
-pub const CF_1: &str = "cf_1";
+const CF_1: &str = "cf_1";
 
 /// Reads the arguments of a reducer that gets all rows of a site.
 pub struct SiteReader {
@@ -39,9 +41,12 @@ pub struct SiteReader {
     /// The unit to which they are converted, where that is possible.
     pub unit: Option<KnownUnit>,
     pub calibrations: Option<Arc<Calibrations>>,
+    /// `None` if the sites are not compared with their neighbours.
+    pub verdicts: Option<Arc<Verdicts>>,
 }
 
 /// A set of parameters by their usual names.
+#[derive(Clone)]
 pub enum Parameters {
     Only(String),
     Except(BTreeSet<String>),
@@ -84,6 +89,8 @@ pub struct Input {
     pub limits: OnceLock<Limits>,
     /// For a channel, the `index` of channel A of its pair.
     pub first_channel: Option<usize>,
+    /// The name of the column, or of that of channel A.
+    pub column: String,
 }
 
 /// The readings of one input that have equal labels.
@@ -99,6 +106,8 @@ pub struct Series<'a> {
     pub limits: Limits,
     /// Whether EPA's correction applies where no calibration does.
     pub is_corrected: bool,
+    /// See [`makes`]. It is empty for an agency's series.
+    pub make: String,
     /// In time order.
     pub readings: Vec<Reading<'a>>,
 }
@@ -169,12 +178,30 @@ impl SiteReader {
             (parameter, precedence, series.instrument, series.agency_alternative(), daily, series.alternative, monitor)
         });
         mark_calms(&mut series);
+        self.add_kinds(inputs, &mut series);
         if let Some(unit) = self.unit {
             for series in series.iter_mut().filter(|series| self.parameters.contains(series.labels.parameter)) {
                 series.convert(unit);
             }
         }
         series
+    }
+
+    /// Completes the makes of the sensors whose site has a kind.
+    fn add_kinds(&self, inputs: &[Arguments], all: &mut [Series<'_>]) {
+        let Some(calibrations) = &self.calibrations else { return };
+        for series in all.iter_mut().filter(|series| !series.limits.is_agency) {
+            if let Some(kind) = calibrations.kind_of(self.site_id(inputs, series), series.labels.parameter) {
+                series.make = makes::with_kind(&series.make, kind);
+            }
+        }
+    }
+
+    /// Returns the ID of the site of a series in `inputs`, or an empty string if the view does not read it.
+    pub fn site_id<'a>(&'a self, inputs: &'a [Arguments], series: &Series<'_>) -> &'a str {
+        let input = &inputs[series.table];
+        let row = series.readings[0].row as usize - input.first_row;
+        self.tables[series.table].site.get(&input.columns, row).unwrap_or_default()
     }
 
     /// Returns the time zones of the rows of all `inputs`.
@@ -336,11 +363,13 @@ impl TableReader {
             channel: None,
             limits,
             is_corrected: false,
+            make: String::new(),
             readings: Vec::new(),
         };
         if is_checked {
             return series;
         }
+        series.make = makes::name(source, if self.has_presets { variant } else { Some(input.column.as_str()) });
         series.is_corrected = input.checks.correction.is_some() && parameter == "PM2.5";
         if let Some(first) = input.first_channel {
             series.alternative = (first, unit, None);

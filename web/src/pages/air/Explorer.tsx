@@ -80,8 +80,12 @@ export function Explorer({ selection, overview, scale, indexLabel, following, ch
     if (!frame) return "Loading…";
     if (present?.isSilent[site]) return "Silent";
     const reason = frame.reasons.get(site);
-    return reason ? describeStatus(reason) : describe(reading(site), parameter, indexLabel);
+    const text = reason ? describeStatus(reason) : describe(reading(site), parameter, indexLabel);
+    const warning = present?.warnings[site];
+    if (!warning) return text;
+    return `⚠ ${warning.isNearby ? "Nearby" : "Now"} ${Math.round(warning.value)} µg/m³ · ${text}`;
   }
+  const warned = present?.warnings.filter(Boolean).length ?? 0;
 
   const found = sites.findIndex(({ key }) => key === route.value.params.site);
   const selected = found < 0 ? undefined : found;
@@ -114,6 +118,7 @@ export function Explorer({ selection, overview, scale, indexLabel, following, ch
               <Badge tone="bad" label="Not updating" />
             ))}
           {showsRaw(source) && <Badge tone="warn" label="Raw readings, without checks, flags or calibration" />}
+          {warned > 0 && <Badge tone="bad" label={`Latest readings are much worse at ${count(warned, "site")}`} />}
           {children}
           {loaded.error && <Failure title="Cannot load the readings" error={loaded.error} />}
           {isLoading && <span class="spinner" />}

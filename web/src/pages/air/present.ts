@@ -7,7 +7,7 @@ import { useRefreshed, useTicks } from "../../lib/refresh";
 import { DAY_MS } from "../../lib/time";
 import { emptyFrame, loadLatest, SITES_MAX, type Frame, type Overview, type Selection } from "./data";
 import { showsRaw, type Source } from "./source";
-import { loadCurrent } from "./views";
+import { loadCurrent, type Warning } from "./views";
 
 /** The snapshot of the cluster counts rows but does not reveal updates, so it cannot tell when to load them. */
 const REFRESH_MS = 2000;
@@ -46,6 +46,7 @@ export function defaultSilence(source: Source, { sites }: Overview): number {
 export interface Present extends Frame {
   lastSeen_ms: number[];
   isSilent: boolean[];
+  warnings: (Warning | undefined)[];
 }
 
 export interface Following {
@@ -99,7 +100,8 @@ export function usePresent(selection: Selection, overview: Overview, following: 
       frame.aqi[site] = reading.aqi;
       if ("reason" in reading && Number.isNaN(reading.value)) frame.reasons.set(site, reading.reason);
     });
-    return { ...frame, lastSeen_ms, isSilent };
+    const warnings = sites.map(({ key }) => (isChecked ? checked.data!.get(key)?.warning : undefined));
+    return { ...frame, lastSeen_ms, isSilent, warnings };
   }, [latest.data, checked.data, sites, ticks, isSilenceChosen]);
   const error = latest.error ?? checked.error;
   return { data, error, isCurrent: !error && !streamError.value };

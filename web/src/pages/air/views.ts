@@ -16,12 +16,21 @@ const HOUR_MS = 3_600_000;
 /** The value, the index and the status of a row of `TABLE_daily`. An incomplete day is not rated on the map. */
 const DAY_READING = `CASE WHEN complete THEN value END AS amount, CASE WHEN complete THEN aqi END AS rating,
   CASE WHEN value IS NULL AND flagged > 0 THEN 'flagged' ELSE 'too few hours' END AS reason`;
+/** Stands for the columns that only `TABLE_current` has. */
+const NOT_CURRENT = `NULL::boolean AS is_stale, NULL::text AS warning, NULL::float8 AS warning_value,
+  NULL::float8 AS warning_aqi`;
 
 /** A reading of the views. If it has no value, `reason` is its status. */
 export interface Checked extends Reading {
   reason: string;
   /** Only `TABLE_current` tells this. */
   isStale?: boolean;
+  warning?: Warning;
+}
+
+/** The latest readings of a site or its neighbours, if they are much worse than its index. `value` is in µg/m³. */
+export interface Warning extends Reading {
+  isNearby: boolean;
 }
 
 /**
@@ -85,21 +94,24 @@ export async function loadCurrent(selection: Selection, [age_ms, now_ms]: [numbe
       aqi: row.number(2),
       reason: row.text(3),
       isStale: row.text(4) ? row.text(4) === "true" : undefined,
+      warning: row.text(5)
+        ? { isNearby: row.text(5) === "nearby", value: row.number(6), aqi: row.number(7) }
+        : undefined,
     },
   ];
   const load = async (sql: string) => new Map(await select(sql, "UTC", signal, entry));
   if (source.isDaily) {
-    return load(`SELECT DISTINCT ON (site_id) site_id, ${DAY_READING}, NULL::boolean FROM ${view(selection, "daily")}
+    return load(`SELECT DISTINCT ON (site_id) site_id, ${DAY_READING}, ${NOT_CURRENT} FROM ${view(selection, "daily")}
       WHERE ${parameter.view_condition} AND day BETWEEN ${date(now_ms - age_ms - DAY_MS, "UTC")} AND ${date(now_ms + DAY_MS, "UTC")}
       ORDER BY site_id, day DESC, ${rules.day_order}`);
   }
   // An hour is dated by its start.
   const hours = Math.max(Math.ceil(age_ms / HOUR_MS) + 1, rules.fresh_max_ms / HOUR_MS);
-  const current = await load(`SELECT site_id, value, aqi, status, is_stale
+  const current = await load(`SELECT site_id, value, aqi, status, is_stale, warning, warning_value, warning_aqi
     FROM ${view(selection, "current")}(hours => ${hours}, index => ${literal(index)}) WHERE ${parameter.view_condition}`);
   if (current.size > 0) return current;
   // Only pollutants are in `TABLE_current`.
-  return load(`SELECT site_id, value, NULL::float8, status, NULL::boolean
+  return load(`SELECT site_id, value, NULL::float8, status, ${NOT_CURRENT}
     FROM ${view(selection, "recent")}(hours => ${hours})
     WHERE ${parameter.view_condition} AND hours_ago = 0`);
 }

@@ -1,0 +1,103 @@
+//! Applies [`overlay_air_rules::warning`] to the sites of a network, for `TABLE_current`.
+//!
+//! The window function `index_warning` takes the rows of one parameter, in any order. It gives each a struct, whose fields
+//! are NULL unless the site has a warning.
+
+use std::sync::Arc;
+
+use arrow::array::{ArrayRef, Float64Array, Int32Array, RecordBatch, StringArray, StructArray};
+use arrow::datatypes::{DataType, Field, FieldRef, Fields};
+use arrow::error::ArrowError;
+use datafusion::common::Result;
+use datafusion::logical_expr::function::{PartitionEvaluatorArgs, WindowUDFFieldArgs};
+use datafusion::logical_expr::{LimitEffect, PartitionEvaluator, Signature, Volatility, WindowUDF, WindowUDFImpl};
+use datafusion::physical_expr::PhysicalExpr;
+use overlay_air_rules::warning::{SiteLevel, Warning, warnings};
+use overlay_core::air_index::AirIndex;
+use overlay_functions::{sql_err, sql_error};
+use serde::Deserialize;
+
+use super::records;
+
+const NAME: &str = "index_warning";
+/// The fields of [`Subject`] and [`SiteLevel`].
+const ARGUMENTS: [&str; 9] =
+    ["index", "parameter", "latitude", "longitude", "is_public", "unit", "value", "category", "latest"];
+/// The greatest number of rows. The time is quadratic in the number of sites at a similar latitude.
+const SITES_MAX: usize = 50_000;
+
+/// The arguments that are equal in all rows.
+#[derive(Deserialize)]
+struct Subject {
+    index: AirIndex,
+    parameter: String,
+}
+
+/// Returns the function, for registration in a session.
+pub fn function() -> Arc<WindowUDF> {
+    Arc::new(WindowUDF::from(IndexWarning { signature: Signature::any(ARGUMENTS.len(), Volatility::Immutable) }))
+}
+
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct IndexWarning {
+    signature: Signature,
+}
+
+impl WindowUDFImpl for IndexWarning {
+    fn name(&self) -> &str {
+        NAME
+    }
+
+    fn signature(&self) -> &Signature {
+        &self.signature
+    }
+
+    fn field(&self, args: WindowUDFFieldArgs) -> Result<FieldRef> {
+        Ok(Arc::new(Field::new_struct(args.name(), warning_fields(), true)))
+    }
+
+    fn partition_evaluator(&self, _: PartitionEvaluatorArgs) -> Result<Box<dyn PartitionEvaluator>> {
+        Ok(Box::new(Evaluator))
+    }
+
+    fn limit_effect(&self, _: &[Arc<dyn PhysicalExpr>]) -> LimitEffect {
+        LimitEffect::Unknown
+    }
+}
+
+#[derive(Debug)]
+struct Evaluator;
+
+impl PartitionEvaluator for Evaluator {
+    fn evaluate_all(&mut self, arguments: &[ArrayRef], rows: usize) -> Result<ArrayRef> {
+        if rows > SITES_MAX {
+            return sql_err!(
+                InvalidParameterValue,
+                "warnings are computed for at most {SITES_MAX} sites, not {rows}; select other columns, or divide the network"
+            );
+        }
+        let found = find_warnings(arguments).map_err(|error| {
+            sql_error!(
+                InvalidParameterValue,
+                "invalid arguments of {NAME} ({error}); select from TABLE_current instead"
+            )
+        })?;
+        let kinds: StringArray = found.iter().map(|warning| warning.map(|it| it.kind.name())).collect();
+        let values: Float64Array = found.iter().map(|warning| warning.map(|it| it.value)).collect();
+        let indices: Int32Array = found.iter().map(|warning| warning.map(|it| it.aqi)).collect();
+        let columns: Vec<ArrayRef> = vec![Arc::new(kinds), Arc::new(values), Arc::new(indices)];
+        Ok(Arc::new(StructArray::try_new(warning_fields(), columns, None)?))
+    }
+}
+
+fn find_warnings(arguments: &[ArrayRef]) -> Result<Vec<Option<Warning>>, ArrowError> {
+    let rows = RecordBatch::try_from_iter(ARGUMENTS.into_iter().zip(arguments.iter().cloned()))?;
+    let first = rows.slice(0, rows.num_rows().min(1));
+    let Some(Subject { index, parameter }) = records::read::<Subject>(&first)?.pop() else { return Ok(Vec::new()) };
+    Ok(warnings(index, &parameter, &records::read::<SiteLevel>(&rows)?))
+}
+
+fn warning_fields() -> Fields {
+    let fields = [("kind", DataType::Utf8), ("value", DataType::Float64), ("aqi", DataType::Int32)];
+    fields.into_iter().map(|(name, data_type)| Field::new(name, data_type, true)).collect()
+}
