@@ -12,7 +12,7 @@ import pandas as pd
 import pytest
 from launcher import Cluster, linked_config
 
-from .checks import check_series, clock_hours
+from .checks import calibrated_pm25, check_series, clock_hours
 
 pytestmark = pytest.mark.step("calibrate")
 
@@ -113,7 +113,8 @@ def make_readings():
     def during(site, start, end):
         return (rows.site == site) & (rows.time >= start) & (rows.time < end)
 
-    rows.loc[during("s2", "2024-06-08 02:00", "2024-06-10"), "pm25_b"] += 300
+    # Both channels are wrong, so the neighbours cannot choose one.
+    rows.loc[during("s2", "2024-06-08 02:00", "2024-06-10"), ["pm25_a", "pm25_b"]] += [40, 300]
     rows.loc[during("s2", "2024-06-25 01:00", "2024-06-25 04:00"), ["pm25_a", "pm25_b"]] = 2500
     gaps = during("s1", "2024-06-18 20:20", "2024-06-19 07:00") | during("s4", "2024-06-11", "2024-08-01")
     gaps |= (rows.time >= "2024-06-27 12:00") & (rows.time < "2024-06-28 12:00")
@@ -143,7 +144,7 @@ def checked_hours(readings):
             is_calibrated = status == "ok" and site == "s3" and utc >= CALIBRATED_FROM
             if is_calibrated:
                 status = "extrapolated" if value > 80 else "ok"
-                value = 0.5 + 0.6 * value
+                value = calibrated_pm25(value, 0.5, 0.6, 80)
             hours.append((site, utc, utc + OFFSET, status, value, is_calibrated))
     return pd.DataFrame(hours, columns=["site", "utc", "local", "status", "value", "is_calibrated"])
 
@@ -360,6 +361,10 @@ def test_every_number_of_a_calibration_equals_pandas(node, readings, monitor):
         slope, intercept = np.polyfit(part.raw, part.reference, 1)
         return f"corrected = ⟨{intercept}⟩ + ⟨{slope}⟩ × raw, for raw from ⟨{part.raw.min()}⟩ to ⟨{part.raw.max()}⟩"
 
+    def fit(values):
+        slope, intercept = np.polyfit(fitted.raw, fitted.reference, 1)
+        return values.map(lambda value: calibrated_pm25(value, intercept, slope, fitted.raw.max()))
+
     def daily(series):
         days = series.groupby((series.index + OFFSET).floor("D"))
         return days.mean()[days.count() >= 18]
@@ -369,7 +374,7 @@ def test_every_number_of_a_calibration_equals_pandas(node, readings, monitor):
     assert_text(page.items, ["Reference: agency:m1, 0.3 km away", *setup])
 
     later = raw[tested.index[0] :]
-    corrected = pd.Series(np.polyval(np.polyfit(fitted.raw, fitted.reference, 1), later), later.index)
+    corrected = fit(later)
     rows = []
     for means, average in [("hours", lambda series: series), ("days", daily)]:
         for period, kind, sensor in [("all", "raw", raw), ("test", "raw", later), ("test", "corrected", corrected)]:
@@ -385,11 +390,18 @@ def test_every_number_of_a_calibration_equals_pandas(node, readings, monitor):
             rows.append([means, period, kind, len(both), *metrics, f"⟨{nrmse}⟩%", verdict])
     assert_text(page.tables.pop("Site s1 (Library) against the reference, in µg/m³"), rows)
     assert not page.tables
+    ratios = np.sort((tested.reference + 5) / (fit(tested.raw) + 5))
+    factor = max(1 / ratios[len(ratios) // 20 - 1], ratios[-(len(ratios) // 20)])
+    mean = pairs.reference.mean()
     before, after = rows[1][8], rows[2][8]
     paragraphs = [
         f"In the test, the sensor's hours typically differed from the reference by {before} µg/m³ as measured, and by {after} µg/m³ "
         "once corrected (RMSE).",
-        f"Fit to all hours: {formula(pairs)} µg/m³",
+        f"Tested fit: {formula(fitted)} µg/m³",
+        f"90% interval: ⟨{(mean + 5) / factor - 5}⟩ to ⟨{(mean + 5) * factor - 5}⟩ for a corrected hour of ⟨{mean}⟩; unknown above "
+        "the fitted range.",
+        f"Warning: the fitted range is narrow: the reference was only between ⟨{fitted.reference.min()}⟩ and ⟨{fitted.reference.max()}⟩ "
+        "UG/M3, so the fit may be far off in polluted air.",
         f"Each of the {len(pairs)} points is one hour. Their regression line has the slope {rows[0][4]}. A perfect sensor would follow "
         "the 1:1 line.",
         f"The hours from {start[:16].replace('T', ' ')} to {end[:16].replace('T', ' ')} UTC in which both have a value.",
@@ -397,7 +409,6 @@ def test_every_number_of_a_calibration_equals_pandas(node, readings, monitor):
     ]
     assert_paragraphs(page, paragraphs, ["PM2.5"])
 
-    fit = np.poly1d(np.polyfit(pairs.raw, pairs.reference, 1))
     ends = [pairs.reference.min(), pairs.reference.max()]
     scatter = page.charts["The sensor against the reference"]
     assert_points(scatter["Hours"], pairs.reference, pairs.raw)

@@ -5,14 +5,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use overlay_air_rules::daily::Rules;
 use overlay_air_rules::limits::Limit;
 use overlay_air_rules::month::{Month, weekday};
-use overlay_air_rules::units::Unit;
 use overlay_core::Date;
 use overlay_core::air_index::AirIndex;
 use overlay_core::aqi::Standard;
 
 use super::area::is_wide;
+use super::doubts::{self, Doubt, DoubtfulDay};
 use super::request::Request;
-use super::rows::{Adjustments, DayRow, HiddenSite, HourGroup, Origin};
+use super::rows::{Adjustments, DayRow, HourGroup};
+use super::selection::{commonest_unit, omit_by_status, scale_to, site_names};
 use crate::operations::calibration::{Calibration, format_utc};
 
 /// The share of the rated days that a site must complete to be ranked, as for a quarter in 40 CFR 50, appendix N.
@@ -55,6 +56,8 @@ pub struct Report {
     pub omitted_days: usize,
     /// The flags that touch the month, as the site's label, channel, start, end and reason. Times are in UTC.
     pub flags: Vec<[String; 5]>,
+    /// The rules that overrule the neighbours, in the form of `flags`.
+    pub confirmations: Vec<[String; 5]>,
     /// The stored calibrations that touch the month, as the site's label, start, end, model and reference.
     pub calibrations: Vec<[String; 5]>,
     /// Whether the declaration computes the parameter by an expression.
@@ -111,6 +114,12 @@ pub struct Site {
     pub excluded_hours: usize,
     /// The usable hours that have a calibration or a correction.
     pub calibrated_hours: usize,
+    /// The usable hours that have a 90% interval, and the sums of the distances from their values to its ends.
+    pub interval_hours: usize,
+    pub total_below: f64,
+    pub total_above: f64,
+    /// The daily values that no figure includes, because the sensor was probably faulty.
+    pub doubtful_days: Vec<DoubtfulDay>,
     id: String,
 }
 
@@ -135,6 +144,7 @@ impl Report {
         mut days: Vec<DayRow>,
         mut hours: Vec<HourGroup>,
         adjustments: &Adjustments,
+        doubts: &[Doubt],
         now_s: i64,
     ) -> Report {
         days.sort_by_key(|row| row.date);
@@ -162,6 +172,7 @@ impl Report {
         days.retain(|row| row.value.is_some());
         let count = days.len();
         days.retain(|row| row.origin.unit == unit && row.statistic == statistic);
+        let mut doubtful = doubts::withhold(&mut days, &hours, doubts, &adjustments.flags);
 
         let west_s = hours.iter().map(|group| group.offset_s).min().unwrap_or(0);
         let east_s = hours.iter().map(|group| group.offset_s).max().unwrap_or(0);
@@ -196,6 +207,7 @@ impl Report {
             omitted_sites: BTreeMap::new(),
             omitted_days: count - days.len(),
             flags: Vec::new(),
+            confirmations: Vec::new(),
             calibrations: Vec::new(),
             is_computed: false,
         };
@@ -204,6 +216,7 @@ impl Report {
         }
         report.add_sites(&names, &by_site, request.is_anonymous);
         for site in &mut report.sites {
+            site.doubtful_days = doubtful.remove(&site.id).unwrap_or_default();
             let Some(first) = first_days.get(&site.id) else { continue };
             site.days_before = month.days().take_while(|date| date < first).count();
         }
@@ -281,6 +294,9 @@ impl Report {
             let Some(site) = sites.get_mut(&group.origin.site_id) else { continue };
             site.is_agency |= group.is_agency;
             site.usable_hours += group.usable;
+            site.interval_hours += group.with_interval;
+            site.total_below += group.total_below;
+            site.total_above += group.total_above;
             site.excluded_hours += group.hours.saturating_sub(group.usable);
             *self.statuses.entry(group.status.clone()).or_default() += group.hours;
             if group.usable > 0 && !group.calibration.is_empty() {
@@ -306,11 +322,13 @@ impl Report {
             {
                 // A channel may be the ID of a monitor.
                 let [channel, reason] = if is_anonymous { ["", "withheld"] } else { [channel, reason] };
-                self.flags.push([*label, channel, from, to, reason].map(str::to_owned));
+                let rules = if row.is_confirmation() { &mut self.confirmations } else { &mut self.flags };
+                rules.push([*label, channel, from, to, reason].map(str::to_owned));
             }
         }
         labels.insert("", "All sites");
-        for row in &adjustments.calibrations {
+        // The lines of a make change daily, and are only counted.
+        for row in adjustments.calibrations.iter().filter(|row| row.make.is_none()) {
             let [site_id, from, to, table, site] =
                 [&row.site_id, &row.from_utc, &row.to_utc, &row.reference_table, &row.reference_site].map(or_empty);
             if let Some(label) = labels.get(site_id)
@@ -360,84 +378,6 @@ impl Exceedance {
         let incomplete_site_days = incomplete.map(|day| day.value).filter(is_above).count();
         Exceedance { limit, area_days, any_site_days, incomplete_site_days }
     }
-}
-
-/// Removes the rows that may not be shown, and returns the status of each site that has none left.
-///
-/// A day has the status of its first reading, so it may include later private hours. A site that is indoor or private
-/// in any part of the month, or now, is therefore removed entirely. Retirement hides the day in which it happens,
-/// but not the days before.
-fn omit_by_status(
-    days: &mut Vec<DayRow>,
-    hours: &mut Vec<HourGroup>,
-    adjustments: &Adjustments,
-) -> BTreeMap<String, &'static str> {
-    let mut hidden = BTreeMap::new();
-    let mut hide = |site_id: &str, status: &str| {
-        if !matches!(status, "outdoor" | "retired") {
-            hidden.insert(site_id.to_owned(), if status == "indoor" { "indoor" } else { "private" });
-        }
-    };
-    for origin in hours.iter().map(|group| &group.origin).chain(days.iter().map(|row| &row.origin)) {
-        hide(&origin.site_id, &origin.site_status);
-    }
-    for HiddenSite { site_id, site_status } in &adjustments.hidden_sites {
-        hide(site_id, site_status);
-    }
-    let mut omitted = BTreeMap::new();
-    for DayRow { origin, .. } in days.iter() {
-        omitted.insert(origin.site_id.clone(), hidden.get(&origin.site_id).copied().unwrap_or("retired"));
-    }
-    let is_shown = |origin: &Origin| origin.site_status == "outdoor" && !hidden.contains_key(&origin.site_id);
-    let mut retired_days = BTreeSet::new();
-    for group in hours.iter().filter(|group| group.origin.site_status == "retired") {
-        retired_days.insert((group.origin.site_id.clone(), group.first_day));
-    }
-    days.retain(|row| is_shown(&row.origin) && !retired_days.contains(&(row.origin.site_id.clone(), Some(row.date))));
-    hours.retain(|group| is_shown(&group.origin));
-    for row in days.iter() {
-        omitted.remove(&row.origin.site_id);
-    }
-    omitted
-}
-
-fn commonest_unit(days: &[DayRow]) -> String {
-    let mut counts = BTreeMap::<&str, usize>::new();
-    for row in days {
-        *counts.entry(row.origin.unit.as_str()).or_default() += 1;
-    }
-    counts.into_iter().max_by_key(|(_, count)| *count).map(|(unit, _)| unit.to_owned()).unwrap_or_default()
-}
-
-/// Converts the rows whose unit is a multiple of `unit`, such as ppm for ppb.
-fn scale_to(unit: &str, days: &mut [DayRow], hours: &mut [HourGroup]) {
-    let Ok(target) = unit.parse::<Unit>() else { return };
-    let day_values = days.iter_mut().map(|row| (&mut row.origin, row.value.as_mut()));
-    let hour_totals = hours.iter_mut().map(|group| (&mut group.origin, Some(&mut group.total)));
-    for (origin, value) in day_values.chain(hour_totals) {
-        if origin.unit != unit
-            && let Ok(source) = origin.unit.parse::<Unit>()
-            && let Some(factor) = source.scale(1.0, target)
-        {
-            unit.clone_into(&mut origin.unit);
-            if let Some(value) = value {
-                *value *= factor;
-            }
-        }
-    }
-}
-
-/// Returns the name of each site that has days in `unit`, by its ID. A site that was moved and renamed has all its
-/// names, in the order of `days`, because its figures describe all those places.
-fn site_names(days: &[DayRow], unit: &str) -> BTreeMap<String, String> {
-    let mut by_site = BTreeMap::<&str, Vec<&str>>::new();
-    for DayRow { origin, .. } in days.iter().filter(|row| row.origin.unit == unit) {
-        let names = by_site.entry(origin.site_id.as_str()).or_default();
-        if !origin.site_name.is_empty() && !names.contains(&origin.site_name.as_str()) {
-            names.push(origin.site_name.as_str());
-        }
-    }
-    by_site.into_iter().map(|(site_id, names)| (site_id.to_owned(), names.join(" / "))).collect()
 }
 
 /// Averages the instruments of each site and day: the complete ones if there are any, or else the others.
@@ -494,6 +434,7 @@ fn describe_model(calibration: &Calibration) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::operations::report::rows::{HiddenSite, Origin};
     use overlay_air_rules::HOUR_S;
 
     fn day(site_id: &str, site_status: &str, day: u8, value: f64) -> DayRow {
@@ -519,7 +460,7 @@ mod tests {
 
     fn june(days: Vec<DayRow>, hours: Vec<HourGroup>, adjustments: &Adjustments, now_s: i64) -> Report {
         let request = Request { parameter: "PM2.5".to_owned(), ..Request::default() };
-        Report::new(&request, "2024-06".parse().unwrap(), days, hours, adjustments, now_s)
+        Report::new(&request, "2024-06".parse().unwrap(), days, hours, adjustments, &[], now_s)
     }
 
     fn july_s() -> i64 {

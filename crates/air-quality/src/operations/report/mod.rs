@@ -1,18 +1,21 @@
 //! The logic of `overlay report`, which summarizes one parameter of a table in one month.
 //!
 //! `rows` reads the checked views, and `figures` computes the [`Report`] from them without I/O. `area` has the
-//! rules about positions.
+//! rules about positions, `selection` those about hidden sites and units, and `doubts` those about faulty sensors.
 
 mod area;
+mod doubts;
 mod figures;
 mod request;
 mod rows;
+mod selection;
 
 use overlay_air_rules::HOUR_S;
 use overlay_air_rules::kind::Kind;
 use overlay_air_rules::names::parameter_name;
 use overlay_core::Date;
 
+pub use self::doubts::DoubtfulDay;
 pub use self::figures::{Calibrated, Day, Exceedance, Report, Site};
 pub use self::request::Request;
 use self::rows::Adjustments;
@@ -104,7 +107,8 @@ impl Request {
             return Ok(None);
         }
         let hours = rows::hours(cluster, self, month).await?;
-        Ok(Some(Report::new(self, month, days, hours, adjustments, now_s)))
+        let doubts = doubts::read(cluster, self, month, &hours, now_s).await?;
+        Ok(Some(Report::new(self, month, days, hours, adjustments, &doubts, now_s)))
     }
 }
 

@@ -61,6 +61,12 @@ pub struct HourGroup {
     pub usable: usize,
     #[serde(default)]
     pub total: f64,
+    /// The hours that have an interval, and the sums of the distances from their values to its ends.
+    pub with_interval: usize,
+    #[serde(default)]
+    pub total_below: f64,
+    #[serde(default)]
+    pub total_above: f64,
     /// The seconds by which local standard time is ahead of UTC.
     pub offset_s: i64,
     /// The local date of the earliest hour.
@@ -115,6 +121,8 @@ pub async fn hours(cluster: &dyn Cluster, request: &Request, month: Month) -> Re
     let sql = format!(
         "SELECT site_id, site_name, site_status, time_zone, unit, extract(hour FROM local_time)::int AS hour_of_day,
             status, calibration, is_agency, count(*) AS hours, count(value) AS usable, sum(value) AS total,
+            count(value_low) AS with_interval, sum(value - value_low) AS total_below,
+            sum(value_high - value) AS total_above,
             min(to_unixtime(local_time) - to_unixtime(utc)) AS offset_s, min(local_time)::date AS first_day
         FROM {} WHERE {} AND utc >= '{}'::timestamptz AND utc < '{}'::timestamptz
             AND local_time >= '{first}'::timestamp AND local_time < '{end}'::timestamp

@@ -12,15 +12,17 @@ use crate::cli::page::{document, minute, table, unit_label};
 const WEEKDAYS: [&str; 7] = ["Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday", "Sunday"];
 
 /// The statuses of `TABLE_checked`, with their meaning for readers.
-const STATUSES: [(&str, &str); 9] = [
+const STATUSES: [(&str, &str); 11] = [
     ("ok", "Used: the hour passed all checks."),
     ("extrapolated", "Used, but outside the range in which the sensor was calibrated."),
+    ("one channel", "Used: the sensor's two channels differed, and its neighbours confirmed one."),
     ("flagged", "Excluded by the operator."),
     ("out of range", "Excluded: the readings were impossible, or a code for an error."),
     ("incomplete", "Excluded: fewer than 75% of the hour's readings arrived."),
     ("stuck", "Excluded: the sensor repeated one value for hours."),
     ("channel missing", "Excluded: one of the sensor's two channels was silent."),
     ("channels disagree", "Excluded: the sensor's two channels differed too much."),
+    ("unconfirmed", "Excluded: the neighbouring sites contradicted the sensor for hours."),
     ("no humidity", "Excluded: the correction needs the humidity, which was missing."),
 ];
 
@@ -55,6 +57,7 @@ pub fn render(report: &Report, title: &str, notices: &[&str]) -> String {
         (exclusions(report))
         h2 { "Calibrations" }
         (calibrations(report))
+        (errors(report))
         h2 { "Method" }
         (method(report))
     };
@@ -123,6 +126,7 @@ fn summary(report: &Report) -> Vec<String> {
             amount(report, low)
         ));
     }
+    sentences.extend(describe_doubts(report));
     let complete: usize = report.sites.iter().map(|site| site.complete_days).sum();
     let omitted: usize = report.omitted_sites.values().sum();
     let others = if omitted > 0 { format!(", and leaves out {omitted}") } else { String::new() };
@@ -152,6 +156,20 @@ fn describe_exceedance(report: &Report, row: &Exceedance) -> String {
         return area;
     }
     format!("{area} At least one site was above it on {site_days}.")
+}
+
+/// Counts the days of probably faulty sensors, if there are any.
+fn describe_doubts(report: &Report) -> Option<String> {
+    let sensors = report.sites.iter().filter(|site| !site.doubtful_days.is_empty()).count();
+    if sensors == 0 {
+        return None;
+    }
+    let days: usize = report.sites.iter().map(|site| site.doubtful_days.len()).sum();
+    Some(format!(
+        "These figures leave out {} of {} that may have been faulty, or in very local air. See “Excluded data”.",
+        plural(days, "daily value"),
+        plural(sensors, "sensor")
+    ))
 }
 
 /// Counts the monitors and the calibrated sensors, if there are any.
@@ -397,15 +415,13 @@ fn exclusions(report: &Report) -> Markup {
             statuses.push(vec![result.to_owned(), hours.to_string(), meaning.to_owned()]);
         }
     }
-    let mut flags = Vec::new();
-    for [site, channel, from, to, reason] in &report.flags {
-        flags.push(vec![site.clone(), channel.clone(), minute(from), minute(to), reason.clone()]);
-    }
     let omitted: Vec<Vec<String>> =
         report.omitted_sites.iter().map(|(reason, sites)| vec![(*reason).to_owned(), sites.to_string()]).collect();
     html! {
         (table("Hours by the result of the checks", &["Result", ">Hours", "Meaning"], &statuses))
-        (table("Readings that the operator flagged", &["Site", "Channel", "From (UTC)", "Until (UTC)", "Reason"], &flags))
+        (doubts(report))
+        (rules("Readings that the operator flagged", &report.flags))
+        (rules("Readings that the operator confirmed, and that are used", &report.confirmations))
         (table("Sites that are left out of every figure", &["Reason", ">Sites"], &omitted))
         @if report.omitted_days > 0 {
             p { "Daily values that are left out because they have another unit or statistic: " (report.omitted_days) "." }
@@ -416,11 +432,33 @@ fn exclusions(report: &Report) -> Markup {
     }
 }
 
+fn doubts(report: &Report) -> Markup {
+    let mut rows = Vec::new();
+    for site in &report.sites {
+        for days in site.doubtful_days.chunk_by(|a, b| a.problem == b.problem && a.date.next() >= b.date) {
+            let [first, last] = [0, days.len() - 1].map(|index| days[index].date.to_string());
+            let highest = days.iter().map(|day| day.value).fold(f64::MIN, f64::max);
+            rows.push(vec![site.label.clone(), days[0].problem.clone(), first, last, amount(report, highest)]);
+        }
+    }
+    table("Days of doubtful sensors", &["Site", "Doubt", "First day", "Last day", ">Highest day"], &rows)
+}
+
+fn rules(caption: &str, listed: &[[String; 5]]) -> Markup {
+    let mut rows = Vec::new();
+    for [site, channel, from, to, reason] in listed {
+        rows.push(vec![site.clone(), channel.clone(), minute(from), minute(to), reason.clone()]);
+    }
+    table(caption, &["Site", "Channel", "From (UTC)", "Until (UTC)", "Reason"], &rows)
+}
+
 fn calibrations(report: &Report) -> Markup {
     let mut applied = Vec::new();
     for (name, used) in &report.calibrated {
         let meaning = if name.starts_with("epa") {
             "EPA's general correction for PurpleAir and similar sensors, which read too high in humid air and smoke."
+        } else if name == "network" {
+            "A line for all sensors of one make, which is fitted regularly to those that stand near monitors."
         } else {
             "A line that was stored for the sensor, usually from a comparison with a monitor."
         };
@@ -444,6 +482,33 @@ fn calibrations(report: &Report) -> Markup {
         }
         (table("Calibrations and corrections applied", &["Name", ">Sites", ">Hours", "Meaning"], &applied))
         (table("Stored calibrations", &["Site", "From (UTC)", "Until (UTC)", "Model", "Reference"], &stored))
+    }
+}
+
+/// States the error of each sensor, or that it is unknown.
+fn errors(report: &Report) -> Markup {
+    let mut rows = Vec::new();
+    for site in report.sites.iter().filter(|site| !site.is_agency) {
+        let mut interval = "unknown".to_owned();
+        if site.interval_hours > 0 {
+            let below = number(report, Some(site.total_below / site.interval_hours as f64));
+            let above = number(report, Some(site.total_above / site.interval_hours as f64));
+            interval = format!("{below} below to {above} above");
+        }
+        let unknown_hours = site.usable_hours - site.interval_hours;
+        rows.push(vec![site.label.clone(), interval, site.interval_hours.to_string(), unknown_hours.to_string()]);
+    }
+    let headings = ["Site", "Mean 90% interval", ">Hours with an interval", ">Hours with an unknown error"];
+    html! {
+        @if report.sites.iter().any(|site| site.interval_hours > 0) {
+            (table(&format!("Error of an hourly value, in {}", unit_label(&report.unit)), &headings, &rows))
+            p class="note" {
+                "In nine of ten hours, a monitor is expected to read within the interval around the sensor's value. "
+                "The error is unknown without a tested calibration, and in air more polluted than that of its fit."
+            }
+        } @else if !rows.is_empty() {
+            p { "The error of the sensors is unknown, because no hour has a calibration with a tested interval." }
+        }
     }
 }
 
