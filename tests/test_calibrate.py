@@ -39,7 +39,7 @@ def node():
     print(f"seed {SEED}")
     sensors = {
         ("s1", "Library", 64.1, 0): lambda hour: (2 * AIR[hour] + 4, AIR[hour] / 2),
-        ("drifts", "School", 64.1, 0): lambda hour: (AIR[hour] * (2 if hour < 120 else 4), 0),
+        ("drifts", "School", 64.1, 0): lambda hour: (0, AIR[hour] * (2 if hour < 120 else 4)),
         ("recovers", "Park", 64.1, 0): lambda hour: (AIR[hour] * (2 if hour < 120 else 1), 0),
         ("early", "Harbour", 64.1, 0): lambda hour: (AIR[hour + 5], 0),
     }
@@ -64,7 +64,7 @@ def stored(node, site):
 
 
 def values(node, site):
-    sql = f"SELECT value FROM air_checked WHERE site_id = '{site}' AND parameter = 'PM2.5' ORDER BY utc"
+    sql = f"SELECT value FROM air_checked WHERE site_id = '{site}' AND parameter = 'OZONE' ORDER BY utc"
     return [float(row["value"]) for row in csv.DictReader(io.StringIO(node.run("sql", sql, "--format", "csv")))]
 
 
@@ -81,7 +81,7 @@ def test_uses_the_nearest_agency_monitor_with_data_in_the_period(node):
 
 def test_finds_a_reference_by_name_and_converts_its_unit(node):
     site = calibrate(node, "--site", "s1", "--parameter", "o3", "--reference", "near:town's hall")
-    assert (site["unit"], site["final_fit"]["slope"]) == ("PPB", pytest.approx(2))
+    assert (site["unit"], site["tested_fit"]["slope"]) == ("PPB", pytest.approx(2))
 
 
 def test_prints_text_and_markdown_with_warnings(node):
@@ -118,17 +118,20 @@ def test_refuses_a_fit_that_is_worse_than_raw(node):
 
 
 def test_a_second_calibration_leaves_earlier_hours_alone(node):
-    calibrate(node, "--site", "School", "--to", "2024-06-05", "--apply")
+    school = ["--site", "School", "--parameter", "ozone"]
+    # Its neighbours read far less ozone.
+    node.run("flag", "air", *school, "--confirm", "--reason", "beside the monitor")
+    calibrate(node, *school, "--to", "2024-06-05", "--apply")
     assert values(node, "drifts") == pytest.approx(AIR[:120] + [2 * value for value in AIR[120:HOURS]])
-    assert calibrate(node, "--site", "School", "--from", MIDDLE, "--apply")["applied_from_utc"] == f"{MIDDLE}T00:00:00Z"
+    assert calibrate(node, *school, "--from", MIDDLE, "--apply")["applied_from_utc"] == f"{MIDDLE}T00:00:00Z"
     assert values(node, "drifts") == pytest.approx(AIR[:HOURS])
 
     # A fit to the first period is better than none in the second, but worse than the second's own.
-    node.run("calibrate", "air", "--site", "School", "--apply", code=1, message="0.000 with the one in force")
+    node.run("calibrate", "air", *school, "--apply", code=1, message="0.000 with the one in force")
     rows = stored(node, "drifts")
     assert [row["slope"] for row in rows] == pytest.approx([0.5, 0.25])
     assert [(row["model"], row["reference_site"], row["to_utc"]) for row in rows] == [("linear", "m1", None)] * 2
-    assert [rows[0]["raw_min"], rows[0]["raw_max"]] == pytest.approx([2 * min(AIR[:120]), 2 * max(AIR[:120])])
+    assert [rows[0]["raw_min"], rows[0]["raw_max"]] == pytest.approx([2 * min(AIR[:60]), 2 * max(AIR[:60])])
 
 
 def test_applies_from_a_given_time(node):

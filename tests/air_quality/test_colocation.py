@@ -148,9 +148,8 @@ def test_fits_and_metrics(node, parameter, model):
 
 
 @pytest.mark.parametrize("parameter", RMSE_MAX)
-def test_applied_fits_correct_the_later_days(node, parameter):
-    """The stored fit has seen these days. `test_fits_and_metrics` checks the errors of one that has not."""
-    calibrate(node, parameter, "--apply")
+def test_applied_fits_have_the_error_of_their_test(node, parameter):
+    calibrate(node, parameter, "--test-from", TEST_FROM, "--apply")
     try:
         later = f"WHERE parameter = '{parameter}' AND utc >= '{TEST_FROM}'"
         sensors = select(node, f"SELECT site_id, utc, value FROM toco_checked {later}", 2)
@@ -161,7 +160,7 @@ def test_applied_fits_correct_the_later_days(node, parameter):
     for row in fits:
         errors = [value - reference[utc,] for (site, utc), value in sensors.items() if site == row["sensor"] and (utc,) in reference]
         assert len(errors) == int(row["test_pairs"])
-        assert math.sqrt(sum(error**2 for error in errors) / len(errors)) <= RMSE_MAX[parameter], row["sensor"]
+        assert math.sqrt(sum(error**2 for error in errors) / len(errors)) == near(float(row["test_rmse"])), row["sensor"]
 
 
 def test_purpleair_preset_checks_and_corrects_as_asnat_does(node):
@@ -174,4 +173,8 @@ def test_purpleair_preset_checks_and_corrects_as_asnat_does(node):
     node.run("import", "purpleair.csv", "--table", "purple", "--preset", "purpleair")
     # ASNAT keeps negative results. Like AirSensor2 and AirGradient, Overlay makes them 0.
     expected = {(str(site),): max(0.0, float(case["pm25"])) for site, case in enumerate(cases, 1) if case["pm25"]}
+    # ASNAT drops an hour without a valid humidity, which would hide smoke. Overlay assumes 50 %.
+    for site, case in enumerate(cases, 1):
+        if case["humidity"] in ("", "-1", "101"):
+            expected[str(site),] = 0.524 * float(case["a"]) - 0.0862 * 50 + 5.75
     assert select(node, "SELECT site_id, value FROM purple_checked WHERE parameter = 'PM2.5'", 1) == near(expected)

@@ -166,8 +166,17 @@ test("the calibration tab fits the nearest monitor, and its command stores the l
     String.raw`overlay calibrate town --site 'o'\''park' --parameter PM2.5 --reference agency:near --apply`,
   );
   await run(cluster, `calibrate town --site ${PARK} --parameter PM2.5 --reference agency:near --apply`);
-  await expect(region(page, "Stored calibrations")).toContainText(`+ ${Number(slope.toPrecision(3))} × raw`);
-  await expect(cells("Corrected")).toHaveText(figures(intercept, slope));
+  const stored = await query(
+    cluster,
+    `SELECT max(slope), power(corr(own.value, near.value), 2), sqrt(avg(power(own.value - near.value, 2)))
+    FROM town_checked AS own JOIN agency_checked AS near USING (utc) CROSS JOIN town_calibrations
+    WHERE own.calibration IS NOT NULL AND near.site_id = 'near'`,
+  );
+  const row = stored.split("\n")[1]!.split(",");
+  const [testedSlope, ...agreement] = row.map((cell) => String(Number(Number(cell).toPrecision(3))));
+  await expect(region(page, "Stored calibrations")).toContainText(`+ ${testedSlope} × raw`);
+  await expect(region(page, "Stored calibrations")).toContainText("Has a 90% interval");
+  await expect(cells("Corrected")).toHaveText([String(HOURS), ...agreement]);
   await expect(page.getByRole("img", { name: /^Scatter chart/ }).locator("canvas")).toBeVisible();
   await expectAccessibleOnPhone(page);
 });

@@ -1,6 +1,7 @@
 //! The errors of the operations.
 
 use arrow::error::ArrowError;
+use overlay_air_rules::calibration::network::{DISTANCE_KM_MAX, Refusal};
 use overlay_air_rules::calibration::report::{CompareError, PAIRS_MIN};
 use overlay_air_rules::month::{self, Month};
 use overlay_air_rules::units::UnitError;
@@ -69,6 +70,8 @@ pub enum OperationError {
     NoSuchRule(String),
     #[error("{0} has {max} rules, which is the limit; remove or join some", max = flags::RULES_MAX)]
     TooManyRules(String),
+    #[error("the rule cannot have the action {0:?}; omit it, or use \"confirm\" without a channel")]
+    InvalidAction(String),
 
     // Calibrations.
     #[error("{count} sites are given, but the limit is {max}; calibrate them in groups")]
@@ -108,8 +111,21 @@ pub enum OperationError {
     Incomparable { site: String, reference: String, reason: CompareError },
     #[error("{table} would have {rows} rows, but the limit is {}; delete some", calibrations::ROWS_MAX)]
     TooManyCalibrations { table: String, rows: u64 },
-    #[error("{0} lacks a column; run ALTER TABLE {0} ADD COLUMN humidity_slope DOUBLE")]
-    NoHumidityColumn(String),
+    #[error(
+        "--network calibrates only particles, because other sensors of one make differ too much; for {0}, use --site"
+    )]
+    NotParticles(String),
+    #[error(
+        "no public outdoor sensor of {table} shares usable hours of {parameter} in µg/m³ with a chosen monitor within {} \
+         km; add the table of the monitors with `overlay network {table} --add TABLE`, declare it with --checked unless \
+         it has a preset, and check the positions with `overlay site {table}`",
+        DISTANCE_KM_MAX
+    )]
+    NoColocation { table: String, parameter: String },
+    #[error("{count} sensors are near monitors, but the limit is {max}; choose some monitors with --monitor")]
+    TooManyColocations { count: usize, max: usize },
+    #[error("the fits of {0} expire, because {reason}; check that both still report", reason = Refusal::Silent)]
+    SilentColocations(String),
 
     // Reports.
     #[error("{0} is a direction, which has no median or limit")]

@@ -112,7 +112,7 @@ async fn dispatch(
         }
         Operation::ListCalibrations => {
             let Filter { parameter, site_id } = parse(arguments)?;
-            json!(calibration::list(cluster, table, parameter.as_deref(), site_id.as_deref()).await?)
+            json!(calibration::list_retested(cluster, table, parameter.as_deref(), site_id.as_deref()).await?)
         }
         Operation::Compare => json!(parse::<Choice>(arguments)?.compare(cluster, table).await?),
     })

@@ -13,6 +13,7 @@ use overlay_core::time_zone::TimeZone;
 use overlay_output::table::TextTable;
 use overlay_output::{Column, escape_markdown, tabulate};
 
+use super::calibrate_network::WholeNetworkArgs;
 use super::fetch_entries;
 use super::report as pages;
 use super::session::{Session, number, text};
@@ -21,9 +22,11 @@ use crate::cli::json::to_json;
 use crate::cli::page;
 
 /// The table of the stored calibrations.
-const STORED_COLUMNS: [Column<Calibration>; 14] = [
+const STORED_COLUMNS: [Column<Calibration>; 18] = [
     ("site_id", |row| text(&row.site_id)),
+    ("make", |row| text(&row.make)),
     ("parameter", |row| text(&row.parameter)),
+    ("worse_at", |row| row.worse_at.join(", ")),
     ("from_utc", |row| text(&row.from_utc)),
     ("to_utc", |row| text(&row.to_utc)),
     ("model", |row| text(&row.model)),
@@ -32,6 +35,8 @@ const STORED_COLUMNS: [Column<Calibration>; 14] = [
     (">humidity_slope", |row| number(row.humidity_slope)),
     (">raw_min", |row| number(row.raw_min)),
     (">raw_max", |row| number(row.raw_max)),
+    (">error_low", |row| figure(row.error_low)),
+    (">error_high", |row| figure(row.error_high)),
     ("reference_table", |row| text(&row.reference_table)),
     ("reference_site", |row| text(&row.reference_site)),
     ("note", |row| text(&row.note)),
@@ -87,7 +92,7 @@ pub struct CalibrateArgs {
     /// Also correct for the site's relative humidity
     #[arg(long)]
     humidity: bool,
-    /// Store a fit to all hours, unless the test is worse than without it
+    /// Store the tested fit, unless the test is worse than without it
     #[arg(long)]
     apply: bool,
     /// The date or time from which it applies, or `now` [default: the first compared hour]
@@ -102,6 +107,8 @@ pub struct CalibrateArgs {
     /// Also write the comparison with its charts to an HTML file
     #[arg(short, long, value_name = "FILE", value_parser = page::parse_html_path)]
     output: Option<PathBuf>,
+    #[command(flatten)]
+    whole: WholeNetworkArgs,
 }
 
 impl CalibrateArgs {
@@ -113,7 +120,7 @@ impl CalibrateArgs {
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, ValueEnum)]
-enum Format {
+pub(super) enum Format {
     #[default]
     #[value(alias = "text")]
     Table,
@@ -137,9 +144,12 @@ pub async fn run(client: &Client, args: CalibrateArgs) -> Result<Exit, CliError>
         apply_from: args.apply_from,
     };
     let cluster = Session { client, time_zone: args.time_zone, entries };
+    if args.whole.network {
+        return args.whole.run(&cluster, request.table, request.parameter, args.apply, args.format).await;
+    }
     if !is_comparison {
         let table = &request.table;
-        let rows = cluster.run(calibration::list(&cluster, table, request.parameter.as_deref(), None)).await?;
+        let rows = cluster.run(calibration::list_retested(&cluster, table, request.parameter.as_deref(), None)).await?;
         print_stored(&rows, args.format)?;
         if rows.is_empty() {
             eprintln!("to compare a sensor with a monitor, add --site SITE; `overlay site {table}` lists the sites");
@@ -184,15 +194,18 @@ fn print_stored(rows: &[Calibration], format: Format) -> Result<(), CliError> {
         print!("{}", format.table(table));
     }
     eprintln!("{}", plural(rows.len(), "calibration"));
+    for site_id in rows.iter().flat_map(|row| &row.worse_at) {
+        eprintln!("warning: site {site_id}: its calibration has become worse than none; calibrate it again");
+    }
     Ok(())
 }
 
 impl Format {
-    fn heading(self, text: &str) -> String {
+    pub(super) fn heading(self, text: &str) -> String {
         if self == Format::Markdown { format!("## {}\n", escape_markdown(text)) } else { format!("{text}\n") }
     }
 
-    fn list(self, items: &[String]) -> String {
+    pub(super) fn list(self, items: &[String]) -> String {
         let mut text = String::new();
         for item in items {
             if self == Format::Markdown {
@@ -218,7 +231,7 @@ fn render(report: &Report, format: Format) -> String {
         blocks.push(format.list(&setup(site)));
         blocks.push(format.table(tabulate(&site.evaluations, &EVALUATION_COLUMNS)));
         let mut conclusions: Vec<String> = site.targets.iter().map(describe_targets).collect();
-        conclusions.push(format!("Fit to all hours: {}", formula(&site.final_fit)));
+        conclusions.push(describe_interval(site));
         conclusions.push(outcome(site, &report.table));
         // A document is read without the terminal, to which the warnings go.
         if format == Format::Markdown {
@@ -248,11 +261,23 @@ pub(super) fn setup(site: &SiteReport) -> [String; 3] {
     ]
 }
 
+/// Gives the interval of a typical corrected value.
+pub(super) fn describe_interval(site: &SiteReport) -> String {
+    let Some(errors) = site.errors else {
+        return "90% interval: unknown, because too few hours were tested".to_owned();
+    };
+    let mean = site.pairs.iter().map(|pair| pair.reference).sum::<f64>() / site.pairs.len() as f64;
+    let [low, high] = errors.around(mean);
+    format!("90% interval: {low:.3} to {high:.3} for a corrected hour of {mean:.3}; unknown above the fitted range")
+}
+
 fn outcome(site: &SiteReport, table: &str) -> String {
     match (&site.applied_from_utc, &site.refusal) {
-        (Some(from), _) => format!("It is stored in {}, and applies from {from}.", calibrations::table_name(table)),
-        (None, Some(reason)) => format!("It cannot be applied: {reason}."),
-        (None, None) => "Add --apply to store it.".to_owned(),
+        (Some(from), _) => {
+            format!("The fit is stored in {}, and applies from {from}.", calibrations::table_name(table))
+        }
+        (None, Some(reason)) => format!("The fit cannot be applied: {reason}."),
+        (None, None) => "Add --apply to store the fit.".to_owned(),
     }
 }
 

@@ -1,6 +1,6 @@
 //! `overlay table`: lists, edits and removes the tables of a running cluster.
 //!
-//! - [`declare`], [`flag`] and [`calibrate`] control the air-quality views.
+//! - [`declare`], [`flag`], [`calibrate`] and [`calibrate_network`] control the air-quality views.
 //! - [`describe`] prints catalog entries.
 //! - [`history`] lists, reverts and erases changes.
 //! - [`network`] combines tables.
@@ -9,6 +9,7 @@
 //! - [`export`] downloads a table and writes it to files.
 
 pub(super) mod calibrate;
+mod calibrate_network;
 pub(super) mod declare;
 pub(super) mod describe;
 pub(super) mod export;

@@ -93,7 +93,7 @@ function Chooser({ network, networks, sites }: CalibrationProps & { sites: Site[
       </Empty>
     );
   } else {
-    content = <Comparison {...{ table, choice }} pairs={pairs.data} stored={stored.data![0]} />;
+    content = <Comparison {...{ table, choice }} pairs={pairs.data} />;
   }
   const noReference = { reference_table: undefined, reference: undefined };
   const day = (label: string, name: string, value: string) => (

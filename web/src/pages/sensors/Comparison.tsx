@@ -8,7 +8,7 @@ import { count, number } from "../../lib/format";
 import { theme } from "../../lib/theme";
 import { unitSymbol } from "../../map/readings";
 import { Chart } from "../../ui/Chart";
-import { Card, Empty, ScrollTable } from "../../ui/content";
+import { Badge, Card, Empty, ScrollTable } from "../../ui/content";
 import { Button } from "../../ui/controls";
 import { report } from "../../ui/toast";
 import { scatterOption, timeOption } from "./charts";
@@ -18,15 +18,13 @@ interface ComparisonProps {
   table: string;
   choice: Choice;
   pairs: Pairs;
-  /** The calibration that takes precedence. */
-  stored: Stored | undefined;
 }
 
-export function Comparison({ table, choice, pairs, stored }: ComparisonProps) {
+export function Comparison({ table, choice, pairs }: ComparisonProps) {
   const unit = unitSymbol(pairs.unit, rules.unit_symbols);
   const options = useMemo(
-    () => ({ scatter: scatterOption(pairs, stored, unit), time: timeOption(pairs.hours, unit, timeZone.value) }),
-    [pairs, stored, theme.value, timeZone.value],
+    () => ({ scatter: scatterOption(pairs, unit), time: timeOption(pairs.hours, unit, timeZone.value) }),
+    [pairs, theme.value, timeZone.value],
   );
   if (!pairs.raw) {
     return (
@@ -63,8 +61,8 @@ export function Comparison({ table, choice, pairs, stored }: ComparisonProps) {
           {pairs.fit && <p>Least squares: reference = {formula(pairs.fit)}</p>}
           <pre>{command}</pre>
           <p class="hint">
-            The line's figures here come from the hours to which it was fitted. The command tests it on other hours, and
-            refuses to store it if it is worse.
+            This line is fitted to all hours but gross outliers. The command fits the first half, tests that line on the
+            second, and stores it unless it is worse.
           </p>
         </div>
       </Card>
@@ -95,16 +93,17 @@ export function StoredCalibrations({ rows }: { rows: Stored[] }) {
       {rows.length > 0 && (
         <ScrollTable
           label="List of calibrations"
-          names={["From", "Until", "Sites", "Value", "Fitted raw range", "Reference", "Note"]}
+          names={["From", "Until", "Sites", "Value", "Fitted raw range", "Reference", "Test", "Note"]}
         >
           {rows.map((row, index) => (
             <tr key={index}>
               <td>{localTime(Date.parse(row.from_utc ?? ""), "No limit")}</td>
               <td>{localTime(Date.parse(row.to_utc ?? ""), "No limit")}</td>
-              <td>{row.site_id === null ? "All" : "This site"}</td>
+              <td>{row.site_id === null ? (row.make ?? "All") : "This site"}</td>
               <td>{row.model === "linear" ? formula(row) : (models[row.model] ?? row.model)}</td>
               <td>{row.raw_max === null ? "–" : `${number(row.raw_min ?? NaN)} to ${number(row.raw_max)}`}</td>
-              <td>{row.reference_site && `${row.reference_table}:${row.reference_site}`}</td>
+              <td>{[row.reference_table, row.reference_site].filter(Boolean).join(":")}</td>
+              <td>{testResult(row)}</td>
               <td>{row.note}</td>
             </tr>
           ))}
@@ -112,6 +111,11 @@ export function StoredCalibrations({ rows }: { rows: Stored[] }) {
       )}
     </Card>
   );
+}
+
+function testResult(row: Stored) {
+  if (row.worse_at.length > 0) return <Badge tone="bad" label="Now worse than none" />;
+  return row.error_high === null ? "Error unknown" : "Has a 90% interval";
 }
 
 /** Hides the rounding errors of a sum, which `number` would show as three significant digits. */

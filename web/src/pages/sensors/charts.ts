@@ -5,15 +5,15 @@ import { number } from "../../lib/format";
 import { themeValue } from "../../lib/theme";
 import { wallClock } from "../../lib/time";
 import { axisRange, axisStart, lineThrough, ONE_TO_ONE, straightLine } from "../../ui/plot";
-import type { Hour, Pairs, Stored } from "./pairs";
+import type { Hour, Pairs } from "./pairs";
 
 const HOUR_MS = 3_600_000;
 const LEGEND = { top: 0, itemWidth: 18, itemHeight: 8, itemGap: 10 };
 /** The margins have the same sum in both directions, so a square chart has the same scale on both axes. */
 const SQUARE_GRID = { left: 60, right: 28, top: 46, bottom: 42, outerBoundsMode: "none" } as const;
 
-/** Plots the reference against the raw values. `stored` is the calibration that takes precedence. */
-export function scatterOption({ hours, fit }: Pairs, stored: Stored | undefined, unit: string): EChartsOption {
+/** Plots the reference against the raw values. */
+export function scatterOption({ hours, fit }: Pairs, unit: string): EChartsOption {
   const paired = hours.filter(({ reference }) => reference !== null);
   const { min, max } = axisRange([0, ...paired.flatMap(({ raw, reference }) => [raw, reference!])]);
   const axis = (name: string, nameGap: number) =>
@@ -34,10 +34,8 @@ export function scatterOption({ hours, fit }: Pairs, stored: Stored | undefined,
   ];
   if (fit) series.push(straightLine("Least squares", "purple", "solid", fit, [min, max]));
   const corrected = paired.filter(({ corrected }) => corrected !== null);
-  if (stored?.model === "linear" && !stored.humidity_slope) {
-    series.push(straightLine("Stored", "orange", "dashed", stored, [min, max]));
-  } else if (corrected.length > 0) {
-    // A calibration that depends on the humidity is not one line, so its results are drawn.
+  if (corrected.length > 0) {
+    // Calibrations change with time and humidity, and bend above their range, so their results are drawn.
     series.push(
       points(
         "Corrected",

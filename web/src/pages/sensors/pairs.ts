@@ -63,4 +63,9 @@ export interface Stored extends Line {
   reference_table: string | null;
   reference_site: string | null;
   note: string | null;
+  make: string | null;
+  /** Null unless its values have an interval. */
+  error_high: number | null;
+  /** The sites at which it has become worse than none. */
+  worse_at: string[];
 }

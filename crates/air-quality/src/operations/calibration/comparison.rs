@@ -40,7 +40,7 @@ pub struct Comparison {
     pub hours: Vec<ComparedHour>,
     /// Whether earlier hours may have been omitted, because there are too many.
     pub is_truncated: bool,
-    /// The least-squares line through all pairs.
+    /// The least-squares line through all pairs but outliers.
     pub fit: Option<Fit>,
     /// The metrics without a calibration, with those that are stored, and with `fit`.
     pub raw: Option<Metrics>,

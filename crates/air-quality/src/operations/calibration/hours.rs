@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use overlay_air_rules::calibration::model::Instrument;
 use overlay_air_rules::calibration::report::{Sensor, format_utc};
 use overlay_air_rules::calibration::statistics::Series;
 use overlay_air_rules::calibration::targets::US_CELSIUS;
@@ -33,6 +34,8 @@ pub struct Hour {
     pub offset_s: i64,
     pub uncalibrated: Option<f64>,
     pub value: Option<f64>,
+    pub baseline: Option<f64>,
+    pub correction: Option<String>,
     pub is_calibrated: bool,
     /// Degrees north and east.
     pub latitude: Option<f64>,
@@ -123,8 +126,8 @@ pub async fn read_latest(
 ) -> Result<Vec<Hour>> {
     let sql = format!(
         "SELECT to_unixtime(utc) AS utc_s, to_unixtime(local_time) - to_unixtime(utc) AS offset_s, uncalibrated, value,
-            calibration IS NOT NULL AS is_calibrated, latitude, longitude, unit, source
-        FROM {} WHERE site_id = {} AND parameter = {} AND {} AND uncalibrated IS NOT NULL
+            baseline, correction, calibration IS NOT NULL AS is_calibrated, latitude, longitude, unit, source
+        FROM {} WHERE site_id = {} AND parameter = {} AND {} AND baseline IS NOT NULL
         ORDER BY utc_s DESC, source DESC, unit DESC LIMIT {}",
         view(table, "checked"),
         literal(site_id),
@@ -158,7 +161,9 @@ pub fn sensor(site_id: &str, parameter: &str, hours: &[Hour]) -> Result<Sensor, 
         in_force = series(hours, |hour| hour.value, parameter, &unit)?;
     }
     let offset_s = hours.last().map_or(0, |hour| hour.offset_s);
-    Ok(Sensor { site_id: site_id.to_owned(), unit, offset_s, raw, in_force, ..Sensor::default() })
+    let baseline = series(hours, |hour| hour.baseline, parameter, &unit)?;
+    let instrument = Instrument::new(parameter, &unit, hours.last().and_then(|hour| hour.correction.as_deref()));
+    Ok(Sensor { site_id: site_id.to_owned(), unit, offset_s, instrument, raw, baseline, in_force, ..Sensor::default() })
 }
 
 /// Returns one column of the hours in `unit`. Of several sources for an hour, the first with a value is used.

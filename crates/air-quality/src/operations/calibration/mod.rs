@@ -2,10 +2,12 @@
 //!
 //! - `hours` reads the checked views, `reference` chooses the monitor, and `store` writes `TABLE_calibrations`.
 //! - [`comparison`] pairs the same hours for the console.
+//! - [`network`] calibrates all sensors of a make together.
 //! - [`overlay_air_rules::calibration`] makes all decisions.
 
 pub mod comparison;
 mod hours;
+pub mod network;
 mod reference;
 mod store;
 
@@ -21,7 +23,7 @@ use super::site;
 use super::tables::Tables;
 
 pub(super) use self::reference::distance_sql;
-pub use self::store::{Calibration, list};
+pub use self::store::{Calibration, list, list_retested};
 pub(crate) use overlay_air_rules::calibration::report::format_utc;
 pub use overlay_air_rules::calibration::report::{
     Evaluation, Period, Precision, Reference, Report, SiteReport, Values,
@@ -129,6 +131,7 @@ impl Request {
             }
         }
         sensor.raw.retain(|start, _| sensor.humidity.contains_key(start));
+        sensor.baseline.retain(|start, _| sensor.humidity.contains_key(start));
         sensor.in_force.retain(|start, _| sensor.humidity.contains_key(start));
         if sensor.raw.is_empty() {
             return Err(OperationError::NoHumidity(sensor.site_id.clone()));

@@ -1,6 +1,6 @@
 //! Finds the reference for a sensor: the named site, or the nearest agency monitor that has data in the period.
 
-use overlay_air_rules::calibration::report::{PAIRS_MIN, Reference};
+use overlay_air_rules::calibration::report::{FAR_KM, PAIRS_MIN, Reference};
 
 use super::hours::Window;
 use crate::operations::cluster::Cluster;
@@ -8,10 +8,6 @@ use crate::operations::error::{OperationError, Result};
 use crate::operations::site;
 use crate::operations::tables::{Tables, network_name, view};
 use crate::sql_text::literal;
-
-/// The distance beyond which a reference causes a warning. It is the largest extent of the neighbourhood scale, on which
-/// most monitors represent the air (40 CFR 58, appendix D, 1.2).
-const FAR_KM: f64 = 4.0;
 
 /// The search for the reference of one sensor.
 pub struct Search<'a> {

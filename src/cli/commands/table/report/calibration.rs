@@ -5,7 +5,8 @@ use overlay_air_quality::operations::calibration::{Interval, Metrics, Pair, Peri
 use overlay_output::Column;
 
 use crate::cli::commands::table::calibrate::{
-    EVALUATION_COLUMNS, PRECISION_COLUMNS, describe_spread_target, describe_targets, formula, setup, site_label,
+    EVALUATION_COLUMNS, PRECISION_COLUMNS, describe_interval, describe_spread_target, describe_targets, formula, setup,
+    site_label,
 };
 use crate::cli::page::chart::{Axis, Chart, Mark, Series};
 use crate::cli::page::{document, minute, table, unit_label};
@@ -29,7 +30,8 @@ pub fn render(report: &Report) -> String {
             "least squares, and tested on the rest, which it has not seen. The table and the scatter plot compare the "
             "sensor (y) with the reference (x); the correction goes the other way. "
             "Bias is the mean error, RMSE the root of the mean squared error, and NRMSE that in percent "
-            "of the reference's mean. The time series is corrected by the fit to all hours."
+            "of the reference's mean. Hours in which an instrument was far off are neither fitted nor tested. "
+            "Above the fitted range, PM2.5 returns to EPA's curve for smoke."
         }
     };
     document("Calibration report", &format!("{} in table {}", report.parameter, report.table), &content)
@@ -57,7 +59,8 @@ fn site_section(site: &SiteReport, parameter: &str) -> Markup {
             }
         }
         p { (outcome) }
-        p class="equation" { "Fit to all hours: " (formula(&site.final_fit)) " " (unit) }
+        p class="equation" { "Tested fit: " (formula(&site.tested_fit)) " " (unit) }
+        p { (describe_interval(site)) "." }
         @for warning in &site.warnings {
             p class="notice" { "Warning: " (warning) "." }
         }
@@ -117,7 +120,9 @@ fn time_series(site: &SiteReport, y_label: &str) -> Markup {
         series: vec![
             line("Reference", Mark::Solid, pairs, |pair| pair.reference),
             line("Sensor, raw", Mark::Dotted, pairs, |pair| pair.sensor),
-            line("Sensor, corrected", Mark::Dashed, pairs, |pair| site.final_fit.apply(pair.sensor, pair.humidity)),
+            line("Sensor, corrected", Mark::Dashed, pairs, |pair| {
+                site.tested_fit.apply(site.instrument, pair.sensor, pair.humidity)
+            }),
         ],
         limits: Vec::new(),
     };
