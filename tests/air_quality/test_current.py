@@ -57,13 +57,14 @@ class Current(unittest.TestCase):
         cls.node = cls.enterClassContext(Cluster())
         cls.now = int(time.time())
         lines = [",".join(["time", "sensor", "lat", "lon", "state", "co_unit", *COLUMNS])]
-        for site, parts in NETWORK.items():
+        # The sites are too far apart to be neighbours.
+        for number, (site, parts) in enumerate(NETWORK.items()):
             for ages, values in parts:
                 for age in ages:
                     noise = age % 70 / 1000 if site in VARYING else 0
                     state = site if site in STATUSES else "indoor" if site == "moved" and age >= 480 else "outdoor"
                     cells = [str(values[column] + noise) if column in values else "" for column in COLUMNS]
-                    lines.append(",".join([timestamp(cls.now - 60 * age), site, "48.1", "11.1", state, "VOLTS", *cells]))
+                    lines.append(",".join([timestamp(cls.now - 60 * age), site, str(48 + number / 4), "11.1", state, "VOLTS", *cells]))
         (cls.node.dir / "air.csv").write_text("\n".join(lines) + "\n")
         cls.node.run("import", "air.csv")
         declare = "table declare air --site sensor --latitude lat --longitude lon --site-status state --unit co_unit".split()
@@ -108,8 +109,8 @@ class Current(unittest.TestCase):
             # 110 ppb predict 98.
             "rising": ("ok", 182, []),
             "volts": ("no index", None, ["CO"]),
-            # The particles are stale. 30 ppb predict 30.
-            "mixed": ("ok", 28, ["PM2.5"]),
+            # The particles are stale, so the clean ozone does not count.
+            "mixed": ("too few hours", None, ["PM2.5"]),
             "back": ("too few hours", None, ["PM2.5"]),
             "gone": ("silent", None, []),
             "three": ("ok", 99, []),
@@ -123,9 +124,9 @@ class Current(unittest.TestCase):
         unhealthy = page["scale"]["categories"][3]
         self.assertIn("Everyone else should reduce", unhealthy.pop("advice"))
         self.assertEqual(unhealthy, {"from": 151, "name": "Unhealthy", "color": "#FF0000"})
-        # The indices are 4, 28, 28, 28, 53, 99, 168, 182 and 213.
+        # The indices are 4, 28, 28, 53, 99, 168, 182 and 213.
         summary = [page["summary"][key] for key in ["aqi", "category", "sensors", "worst_category", "worst_sensors"]]
-        self.assertEqual(summary, [53, 2, 9, 5, 1])
+        self.assertEqual(summary, [99, 2, 8, 5, 1])
         self.assertEqual(self.public(f"?site={sites['failed']['id']}")["series"], [])
         [series] = self.public(f"?site={sites['moved']['id']}")["series"]
         self.assertEqual({tuple(point[1:]) for point in series["points"]}, {(5, 28)})
@@ -143,6 +144,11 @@ class Current(unittest.TestCase):
         self.assertEqual(current("uk", ("smoke", "clean")), ["clean,PM2.5,too few hours,,", "smoke,PM2.5,ok,10,Very High"])
         three = [f"three,{parameter},ok,6,Moderate Risk" for parameter in ["NO2", "OZONE", "PM2.5"]]
         self.assertEqual(current("canada", ("smoke", "rising", "three")), ["rising,OZONE,no index,,", "smoke,PM2.5,ok,9,High Risk", *three])
+
+    def test_warnings_are_computed_for_a_bounded_number_of_sites(self):
+        call = "index_warning('us', 'PM2.5', 1, 1, true, 'UG/M3', 5, 1, 5) OVER ()"
+        sql = f"SELECT count(get_field(w, 'aqi')) FROM (SELECT {call} AS w FROM generate_series(1, 50001)) AS sites"
+        self.assertIn("at most 50000 sites", self.node.call("sql", sql).stderr)
 
     def test_an_earlier_time_ignores_later_readings(self):
         at = timestamp(self.now - 90 * 60)
@@ -185,7 +191,8 @@ class Current(unittest.TestCase):
 
     def test_alerts_fire_only_for_usable_values_and_outlast_gaps(self):
         expected = {
-            "--aqi 151": "back gone mass mixed private rising smoke",
+            # At an interval of ten minutes, the newest reading cannot be told from arriving smoke.
+            "--aqi 151": "back gone mass mixed private rising smoke spike",
             "--aqi 6 --index eu": "mass rising",
             "--silent 30m": "gone",
             "--stuck 12h": "stuck",

@@ -49,7 +49,7 @@ pub struct AddArgs {
     /// Fire for each site without a reading for this long, such as 30m
     #[arg(long, value_name = "DURATION", requires = "table", value_parser = parse_duration)]
     silent: Option<u32>,
-    /// Fire for each site and pollutant whose current index is at least this
+    /// Fire for each site and pollutant whose current index, or that of its latest readings, is at least this
     #[arg(long, value_name = "VALUE", requires = "table")]
     aqi: Option<u32>,
     /// The index of --aqi: us, eu, uk, india or canada [default: us]

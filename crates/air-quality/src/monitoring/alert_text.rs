@@ -7,6 +7,7 @@ use std::cmp::Reverse;
 
 use chrono::DateTime;
 use overlay_air_rules::names::unit_symbol;
+use overlay_air_rules::warning::is_reassuring;
 use overlay_cluster::alerts::{AlertRule, Instance, InstanceKind, Link, Notification, Row, SITE_ID, Template};
 use overlay_core::TableSchema;
 use overlay_core::air_index::{AirIndex, Category};
@@ -52,7 +53,7 @@ pub fn message(rule: &AlertRule, notification: &Notification, purpose: Purpose) 
     let mut text = headline(rule, notification, purpose);
     let mut footer = String::new();
     if let Some(Template::Aqi { index, .. }) = rule.template
-        && let Some(worst) = started.iter().find_map(|instance| category(index, &instance.row))
+        && let Some(worst) = started.iter().find_map(|instance| advised_category(index, &instance.row))
     {
         footer = format!("\n{}: {} (Source: {})", worst.name, worst.advice, index.scale().advice_source);
     }
@@ -95,9 +96,20 @@ pub fn declared_time_zone(schema: &TableSchema) -> Option<String> {
     default_time_zone(schema.declaration.as_deref()?).ok().filter(|name| name != "UTC")
 }
 
+/// Returns whether the row of a high index has an index that is not stale.
+pub(super) fn has_fresh_index(row: &Row) -> bool {
+    integer(row, "aqi").is_some() && instant_ms(row, "last_seen").is_none()
+}
+
+/// Returns whether an instance of a high index has ended without evidence of cleaner air.
+fn has_ended_unmeasured(template: Option<Template>, instance: &Instance) -> bool {
+    let is_measured = has_fresh_index(&instance.row);
+    matches!(template, Some(Template::Aqi { .. })) && instance.is_row() && instance.ended_at.is_some() && !is_measured
+}
+
 fn severity(template: Option<Template>, row: &Row) -> i64 {
     match template {
-        Some(Template::Aqi { .. }) => row.values.get("aqi").and_then(Value::as_i64).unwrap_or(0),
+        Some(Template::Aqi { .. }) => worst_index(row).unwrap_or(0),
         Some(Template::Silent { .. }) => instant_ms(row, "last_seen").map_or(i64::MAX, |seen_ms| -seen_ms),
         Some(Template::Health) => i64::from(row.values.get("removes_values") == Some(&Value::Bool(true))),
         Some(Template::Stuck { .. }) | None => 0,
@@ -124,7 +136,10 @@ fn headline(rule: &AlertRule, notification: &Notification, purpose: Purpose) -> 
     if started > 0 && purpose == Purpose::Change {
         counts.push(format!("{started} began"));
     }
-    if ended > 0 {
+    let unmeasured = instances.iter().filter(|it| has_ended_unmeasured(rule.template, it)).count();
+    if unmeasured > 0 {
+        counts.push(format!("{ended} ended ({unmeasured} without a usable value)"));
+    } else if ended > 0 {
         counts.push(format!("{ended} ended"));
     }
     match notification.firing {
@@ -159,16 +174,10 @@ fn finding(template: Template, row: &Row, now_ms: u64) -> Option<String> {
     let time_zone = row.time_zone.as_deref();
     Some(match template {
         Template::Aqi { index, .. } => {
-            let name = category(index, row)?.name;
-            let parameter = row.labels.get("parameter")?;
-            let label = index.scale().label;
-            let text = format!("{name}, {label} {}, {parameter} {}", row.values.get("aqi")?, quantity(row)?);
-            match instant_ms(row, "last_seen") {
-                Some(seen_ms) => {
-                    let age_ms = now_ms.saturating_sub(seen_ms.unsigned_abs());
-                    format!("last reading {} ago was {text}", duration(age_ms / 1000))
-                }
-                None => text,
+            let rating = rating(index, row, now_ms)?;
+            match integer(row, "warning_aqi").and_then(|aqi| category(index, aqi)) {
+                Some(warned) => format!("the latest readings here or nearby are {} (average: {rating})", warned.name),
+                None => rating,
             }
         }
         Template::Silent { .. } if row.values.get("last_seen").is_none_or(Value::is_null) => {
@@ -194,6 +203,16 @@ fn finding(template: Template, row: &Row, now_ms: u64) -> Option<String> {
     })
 }
 
+/// Describes the index of a row, with its age if it is stale.
+fn rating(index: AirIndex, row: &Row, now_ms: u64) -> Option<String> {
+    let parameter = row.labels.get("parameter")?;
+    let Some(aqi) = row.values.get("aqi")?.as_i64() else { return Some(format!("no usable value of {parameter}")) };
+    let text = format!("{}, {} {aqi}, {parameter} {}", category(index, aqi)?.name, index.scale().label, quantity(row)?);
+    let Some(seen_ms) = instant_ms(row, "last_seen") else { return Some(text) };
+    let age_ms = now_ms.saturating_sub(seen_ms.unsigned_abs());
+    Some(format!("last reading {} ago was {text}", duration(age_ms / 1000)))
+}
+
 /// Describes an instance that has ended. Its values are omitted, because they are those of its last firing row.
 fn ending(template: Option<Template>, instance: &Instance, now_ms: u64) -> String {
     let row = &instance.row;
@@ -207,7 +226,11 @@ fn ending(template: Option<Template>, instance: &Instance, now_ms: u64) -> Strin
         }
     };
     let lasted = duration(now_ms.saturating_sub(instance.started_at) / 1000);
-    join([format!("Ended after {lasted}"), subject], ": ")
+    let text = join([format!("Ended after {lasted}"), subject], ": ");
+    if has_ended_unmeasured(template, instance) {
+        return format!("{text} has no usable value, so the air may still be polluted");
+    }
+    text
 }
 
 fn site(row: &Row) -> String {
@@ -233,9 +256,26 @@ fn values(row: &Row) -> String {
     pairs.join(", ")
 }
 
-fn category(index: AirIndex, row: &Row) -> Option<&'static Category> {
+fn integer(row: &Row, column: &str) -> Option<i64> {
+    row.values.get(column)?.as_i64()
+}
+
+fn worst_index(row: &Row) -> Option<i64> {
+    integer(row, "aqi").max(integer(row, "warning_aqi"))
+}
+
+/// Returns the category whose advice suits a row. Only PM2.5 may reassure, because other pollutants hardly show smoke.
+fn advised_category(index: AirIndex, row: &Row) -> Option<&'static Category> {
+    let number = index.scale().category_number(worst_index(row)?)?;
+    if is_reassuring(index, number) && row.labels.get("parameter")? != "PM2.5" {
+        return None;
+    }
+    index.scale().category(number)
+}
+
+fn category(index: AirIndex, aqi: i64) -> Option<&'static Category> {
     let scale = index.scale();
-    scale.category(scale.category_number(row.values.get("aqi")?.as_i64()?)?)
+    scale.category(scale.category_number(aqi)?)
 }
 
 /// Formats the columns `value` and `unit`. A value of 10 or more has at most one decimal.
@@ -398,6 +438,20 @@ Unhealthy: {advice} (Source: US Environmental Protection Agency)
         let text = message(&alert.rule, &notification, Purpose::Change);
         assert!(text.contains("1 began, 2 firing (1 site), at"), "{text}");
         assert!(text.contains("• Farm: last reading 13 h ago was Unhealthy, US AQI 168, PM2.5 80 µg/m³\n"), "{text}");
+    }
+
+    #[test]
+    fn a_warning_decides_the_advice_and_a_lost_value_is_no_all_clear() {
+        let mut park = smoky("Park", 62, 15.0);
+        park.row.values.insert("warning_aqi".to_owned(), json!(168));
+        let mut farm = ended(smoky("Farm", 168, 80.0));
+        farm.row.values.insert("aqi".to_owned(), Value::Null);
+        let text = message(&rule(SMOKE), &notification(vec![park, farm], 1), Purpose::Change);
+        let expected = "1 began, 1 ended (1 without a usable value), 1 firing, at 2026-06-02 14:05 PDT
+• Park: the latest readings here or nearby are Unhealthy (average: Moderate, US AQI 62, PM2.5 15 µg/m³)
+• Ended after 3 h 10 min: Farm, PM2.5 has no usable value, so the air may still be polluted
+Unhealthy: ";
+        assert!(text.contains(expected), "{text}");
     }
 
     #[test]

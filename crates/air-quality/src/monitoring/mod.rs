@@ -8,7 +8,7 @@ use overlay_air_rules::HOUR_S;
 use overlay_air_rules::silence::WRONG_CLOCK_S;
 use overlay_air_rules::site_status::SiteStatus;
 use overlay_air_rules::stuck::SPREAD_MAX;
-use overlay_cluster::alerts::{AlertRule, Template};
+use overlay_cluster::alerts::{AlertRule, Instance, SITE_ID, Template};
 use overlay_core::TableSchema;
 use overlay_core::air_index::AirIndex;
 use overlay_core::api::failure::Failure;
@@ -25,6 +25,8 @@ use crate::views::health::REASON_COLUMN;
 
 /// How long the last hour of a silent site counts for an alert, so that an outage does not end the alert at once.
 const ALERT_HOURS: u32 = 24;
+/// An instance of a high index lasts until the concentration is below this fraction of the threshold's.
+const HYSTERESIS: f64 = 0.8;
 /// The length of a site's public history, and the time for which a silent site stays on the page.
 const HISTORY_HOURS: u32 = 7 * 24;
 
@@ -73,7 +75,7 @@ pub fn alert_statements(
     Ok(match template {
         Template::Silent { seconds } => (silent_sites(table, seconds), None),
         Template::Aqi { index, lowest } => {
-            (high_aqi(table, index, lowest)?, Some(missing_aqi(table, index, stale_after_s)))
+            (high_aqi(table, index, lowest, &[])?, Some(missing_aqi(table, index, stale_after_s)))
         }
         Template::Stuck { seconds } => (stuck_values(table, seconds)?, None),
         Template::Health => (sensor_problems(table), None),
@@ -113,28 +115,58 @@ pub fn silence_digest(table: &str, seconds: u32) -> String {
     )
 }
 
-/// Selects the outdoor and private sites, and their pollutants, whose current `index` is at least `lowest`. `last_seen` is
-/// NULL unless the value is stale.
+/// Selects the outdoor and private sites, and their pollutants, whose current `index` or own warning is at least
+/// `lowest`. `last_seen` is NULL unless the value is stale.
+///
+/// Those that are `firing` remain within the [`HYSTERESIS`], and while their neighbours reach `lowest`. One that loses its
+/// index or becomes stale is selected once more, so that its end is not reported as clean air. For that reason, PM2.5
+/// also remains while only its latest readings are unusable.
 ///
 /// # Errors
 /// Fails if the index never reaches `lowest`.
-fn high_aqi(table: &str, index: AirIndex, lowest: u32) -> Result<String, MonitoringError> {
+fn high_aqi(table: &str, index: AirIndex, lowest: u32, firing: &[Instance]) -> Result<String, MonitoringError> {
     if let Some(highest) = index.highest()
         && lowest > highest
     {
         return Err(MonitoringError::UnreachableIndex { label: index.scale().label, lowest, highest });
     }
+    let mut condition = format!("aqi >= {lowest} OR (warning = 'rising' AND warning_aqi >= {lowest})");
+    let (rated, unrated): (Vec<_>, Vec<_>) = firing.iter().partition(|it| alert_text::has_fresh_index(&it.row));
+    let name = literal(index.scale().name);
+    let raised = format!("hourly_index({name}, parameter, greatest(value, latest) / {HYSTERESIS}, unit)");
+    let remains = format!("greatest(warning_aqi, {raised}) >= {lowest}");
+    if let Some(is_firing) = is_one_of(&rated) {
+        let is_unknown = "aqi IS NULL OR is_stale OR (parameter = 'PM2.5' AND latest IS NULL)";
+        condition = format!("{condition}\n  OR ({is_firing} AND ({is_unknown} OR {remains}))");
+    }
+    if let Some(is_firing) = is_one_of(&unrated) {
+        condition = format!("{condition}\n  OR ({is_firing} AND {remains})");
+    }
     // The status in `TABLE_current` is that of the last reading, which can precede the site's retirement.
     Ok(format!(
         "SELECT site_id, site.site_name, time_zone, (is_public AND {is_public_hour}) IS NOT TRUE AS is_private,
-  parameter, unit, value, aqi, CASE WHEN is_stale THEN last_utc END AS last_seen
+  parameter, unit, value, aqi, warning_aqi, CASE WHEN is_stale THEN last_utc END AS last_seen
 FROM {} AS air {}
-WHERE aqi >= {lowest} AND {is_ambient_hour} AND is_ambient IS NOT FALSE",
+WHERE ({condition}) AND {is_ambient_hour} AND is_ambient IS NOT FALSE",
         bridged(table, index, ALERT_HOURS),
         join_sites(table, i64::from(ALERT_HOURS)),
         is_public_hour = has_status("site_status", SiteStatus::is_public),
         is_ambient_hour = has_status("site_status", SiteStatus::is_ambient),
     ))
+}
+
+/// Returns the condition that a row has the site and the parameter of one of `instances`, unless none has those labels.
+fn is_one_of(instances: &[&Instance]) -> Option<String> {
+    let mut keys = Vec::new();
+    for Instance { row, .. } in instances {
+        if let Some((site, parameter)) = row.labels.get(SITE_ID).zip(row.labels.get("parameter")) {
+            keys.push(literal(&format!("{site} {parameter}")));
+        }
+    }
+    if keys.is_empty() {
+        return None;
+    }
+    Some(format!("concat_ws(' ', site_id::text, parameter::text) IN ({})", keys.join(", ")))
 }
 
 /// Selects a `problem` unless some site has an index from the last `seconds`, or from the last day if that is 0.
@@ -199,6 +231,17 @@ pub fn upgrade(rule: &AlertRule) -> AlertRule {
     }
 }
 
+/// Returns `rule` with the statement for its next evaluation, which for a high index depends on the `firing` instances.
+pub fn with_hysteresis(rule: &AlertRule, firing: &[Instance]) -> AlertRule {
+    if let Some(Template::Aqi { index, lowest }) = rule.template
+        && let Some(table) = &rule.table
+        && let Ok(sql) = high_aqi(table, index, lowest, firing)
+    {
+        return AlertRule { sql, ..rule.clone() };
+    }
+    rule.clone()
+}
+
 /// Selects the public sites that have a position and a pollutant in the last week, in order, for [`public_sites::read`].
 ///
 /// A site has a row for each of its present [`pollutants`], or one without a `parameter`.
@@ -206,6 +249,7 @@ pub fn public_sites(table: &str, index: AirIndex) -> String {
     format!(
         "SELECT site.site_id, site.site_name, site.latitude, site.longitude, time_zone,
             to_unixtime(last_seen) * 1000 AS last_seen_ms, parameter, unit, to_unixtime(air.last_utc) * 1000 AS last_ms,
+            parameters::text ~ '(^|,)PM2[.]5(,|$)' AS measures_pm25, raw, value_low, value_high, latest,
             value, status, calibration, aqi, category, is_stale, ({is_public_hour}) IS TRUE AS is_public_hour
         FROM {sites}(hours => {HISTORY_HOURS}) AS site
             LEFT JOIN {current}(index => {name}) AS air ON air.site_id::text = site.site_id::text
@@ -223,12 +267,12 @@ pub fn public_sites(table: &str, index: AirIndex) -> String {
 /// Selects the usable hours of the last week in which a site was outdoors, in no order. The site may be private now.
 ///
 /// The columns are `site_id`, `parameter`, `unit`, `time` in Unix milliseconds, `value`, its `aqi` by `index` and its
-/// `us_aqi`, `calibration`, `is_agency`, and the exact `latitude` and `longitude`.
+/// `us_aqi`, `value_low`, `value_high`, `calibration`, `is_agency`, and the exact `latitude` and `longitude`.
 pub fn public_hours(table: &str, index: AirIndex) -> String {
     format!(
         "SELECT site_id, parameter, unit, to_unixtime(utc) * 1000 AS time, round(value, 3) AS value,
             hourly_index({name}, parameter, value, unit) AS aqi, hourly_index('us', parameter, value, unit) AS us_aqi,
-            calibration, is_agency, latitude, longitude
+            round(value_low, 3) AS value_low, round(value_high, 3) AS value_high, calibration, is_agency, latitude, longitude
         FROM {checked}
         WHERE {is_pollutant} AND utc BETWEEN now() - INTERVAL '{HISTORY_HOURS} hours' AND now()
             AND value IS NOT NULL AND {is_public_hour}",

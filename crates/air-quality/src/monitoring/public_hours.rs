@@ -15,6 +15,8 @@ pub struct PublicHour<'a> {
     /// The start of the hour, in Unix milliseconds.
     pub time: i64,
     pub value: f64,
+    /// The 90% interval of `value`, if its error is known.
+    pub interval: Option<(f64, f64)>,
     /// The value on the page's index.
     pub aqi: Option<i32>,
     pub us_aqi: Option<i32>,
@@ -35,6 +37,8 @@ pub fn read(rows: &RecordBatch, mut visit: impl FnMut(PublicHour<'_>)) -> Result
     let units = column(rows, "unit", &DataType::Utf8)?;
     let times = column(rows, "time", &DataType::Int64)?;
     let values = column(rows, "value", &DataType::Float64)?;
+    let lows = column(rows, "value_low", &DataType::Float64)?;
+    let highs = column(rows, "value_high", &DataType::Float64)?;
     let indices = column(rows, "aqi", &DataType::Int32)?;
     let us_indices = column(rows, "us_aqi", &DataType::Int32)?;
     let calibrations = column(rows, "calibration", &DataType::Utf8)?;
@@ -48,6 +52,7 @@ pub fn read(rows: &RecordBatch, mut visit: impl FnMut(PublicHour<'_>)) -> Result
             unit: text(&units, row),
             time: times.as_primitive::<Int64Type>().value(row),
             value: values.as_primitive::<Float64Type>().value(row),
+            interval: float(&lows, row).zip(float(&highs, row)),
             aqi: integer(&indices, row),
             us_aqi: integer(&us_indices, row),
             correction: Correction::of(calibrations.is_valid(row).then(|| text(&calibrations, row))),

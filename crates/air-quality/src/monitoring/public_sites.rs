@@ -3,7 +3,7 @@
 use arrow::array::RecordBatch;
 use arrow::compute::{filter_record_batch, is_not_null};
 use arrow::error::ArrowError;
-use overlay_air_rules::public_air::Pollutant;
+use overlay_air_rules::public_air::{Pollutant, SiteState};
 use serde::Deserialize;
 
 use crate::functions::records;
@@ -18,8 +18,22 @@ pub struct PublicSite {
     pub time_zone: Option<String>,
     /// The start of the last reading of any parameter, in Unix milliseconds.
     pub last_seen_ms: i64,
+    /// Whether it has had a reading of PM2.5 in the last week.
+    pub measures_pm25: bool,
     #[serde(skip)]
     pub pollutants: Vec<Pollutant>,
+}
+
+impl PublicSite {
+    /// Returns the input of the rules.
+    pub fn state(&self) -> SiteState {
+        SiteState {
+            position: (self.latitude, self.longitude),
+            last_seen_ms: self.last_seen_ms,
+            measures_pm25: self.measures_pm25,
+            pollutants: self.pollutants.clone(),
+        }
+    }
 }
 
 /// Appends the sites in the next `rows` of the result. The first rows may continue the last of `sites`.

@@ -10,7 +10,7 @@ use std::time::Duration;
 use arrow::datatypes::{DataType, Field};
 use overlay_air_quality::health::REASON_COLUMN;
 use overlay_air_quality::monitoring::alert_text::{self, Purpose};
-use overlay_air_quality::monitoring::{is_table_or_view, silence_digest, upgrade};
+use overlay_air_quality::monitoring::{is_table_or_view, silence_digest, upgrade, with_hysteresis};
 use overlay_cluster::alerts::{
     Alert, AlertRule, Evaluation, INSTANCES_MAX, Instance, InstanceKind, Notification, Pages, Row, Sightings, Template,
     repeated_labels,
@@ -192,7 +192,7 @@ impl Alerts {
         let Some(url) = &rule.webhook else {
             return Err(invalid(format!("the alert {} has no webhook; add it again with --webhook URL", rule.name)));
         };
-        let evaluation = self.evaluate(&rule).await;
+        let evaluation = self.evaluate(&with_hysteresis(&rule, &self.current_instances(&alert))).await;
         let pages = self.pages(&rule);
         let unix_ms = self.writer.node.membership.unix_ms();
         let mut sightings = Sightings::default();
@@ -246,12 +246,14 @@ impl Alerts {
         let mut ticks = periodic(Duration::from_secs(rule.interval_s.into()));
         loop {
             ticks.tick().await;
-            let mut evaluation = self.evaluate_again(&upgraded, &mut known).await;
+            let firing = self.stored(rule).map(|alert| self.current_instances(&alert)).unwrap_or_default();
+            let evaluated = with_hysteresis(&upgraded, &firing);
+            let mut evaluation = self.evaluate_again(&evaluated, &mut known).await;
             let had_problem = last.lock().as_ref().is_some_and(|last| last.problem.is_some());
             if evaluation.problem.is_some() && !had_problem {
                 *last.lock() = None;
                 sleep(SECOND_ATTEMPT_PAUSE).await;
-                evaluation = self.evaluate_again(&upgraded, &mut known).await;
+                evaluation = self.evaluate_again(&evaluated, &mut known).await;
             }
             let unix_ms = self.writer.node.membership.unix_ms();
             let earlier = sightings.lock().clone();

@@ -11,7 +11,10 @@ use super::sites::Site;
 ///
 /// The hours before a move have no position, because the present one would be wrong and the earlier one is not published.
 pub(super) fn write(output: &mut dyn Write, sites: &[Site], hours: &Hours) -> io::Result<()> {
-    writeln!(output, "site_id,name,latitude,longitude,parameter,unit,utc,value,aqi,instrument,correction")?;
+    writeln!(
+        output,
+        "site_id,name,latitude,longitude,parameter,unit,utc,value,value_low,value_high,aqi,instrument,correction"
+    )?;
     for site in sites {
         let own = hours.of(&site.site_id);
         let moved_after = own.last_time_outside((site.latitude, site.longitude)).unwrap_or(i64::MIN);
@@ -24,6 +27,10 @@ pub(super) fn write(output: &mut dyn Write, sites: &[Site], hours: &Hours) -> io
                 write!(output, "{},{name},{position},{quantity},", site.id)?;
                 write_time(output, point.time.div_euclid(1000))?;
                 write!(output, ",{},", point.value)?;
+                match point.interval {
+                    Some((low, high)) => write!(output, "{low},{high},")?,
+                    None => write!(output, ",,")?,
+                }
                 if let Some(aqi) = point.aqi {
                     write!(output, "{aqi}")?;
                 }

@@ -51,6 +51,8 @@ pub(super) struct Point {
     /// The start of the hour, in Unix milliseconds.
     pub time: i64,
     pub value: f64,
+    /// The 90% interval of `value`. Single precision saves memory.
+    pub interval: Option<(f32, f32)>,
     /// The value on the page's index.
     pub aqi: Option<i32>,
     /// The value on the US AQI. Trends use it on every page, because other indices have as few as six steps.
@@ -72,7 +74,8 @@ impl Hours {
     pub(super) fn add(&mut self, rows: &RecordBatch, page: &Publication) -> Result<(), Failure> {
         let visit = |hour: PublicHour<'_>| {
             let PublicHour { time, value, aqi, us_aqi, correction, is_reference, .. } = hour;
-            let point = Point { time, value, aqi, us_aqi, correction, is_reference };
+            let interval = hour.interval.map(|(low, high)| (low as f32, high as f32));
+            let point = Point { time, value, interval, aqi, us_aqi, correction, is_reference };
             let site = self.sites.entry(hour.site_id.to_owned()).or_default();
             site.add(hour.parameter, hour.unit, point);
             if let Some((north, east)) = hour.position {

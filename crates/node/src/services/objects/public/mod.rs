@@ -86,6 +86,13 @@ impl PublicPages for PublicCache {
         Some(publication)
     }
 
+    fn publications(&self) -> Vec<Publication> {
+        let catalog = self.node.membership.catalog().current();
+        let mut publications: Vec<Publication> = catalog.objects();
+        publications.retain(|page| catalog.check_not_added(&page.table).is_ok());
+        publications
+    }
+
     fn data<'a>(&'a self, table: &'a str, site: Option<&'a str>) -> BoxFuture<'a, Result<CachedBody, Failure>> {
         Box::pin(async move {
             let page = self.page(table)?;

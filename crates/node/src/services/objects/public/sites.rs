@@ -7,6 +7,7 @@ use overlay_air_rules::area::is_wide;
 use overlay_air_rules::names::UNIT_SYMBOLS;
 use overlay_air_rules::public_air::{Correction, PublicAir};
 use overlay_air_rules::silence::AGENCY_STALE_HOURS;
+use overlay_air_rules::warning::AreaWarning;
 use overlay_cluster::publications::Publication;
 use overlay_frontend::objects::CachedBody;
 use serde::Serialize;
@@ -21,6 +22,9 @@ const FRESH_MS_MAX: i64 = AGENCY_STALE_HOURS as i64 * HOUR_MS;
 const TREND_SPAN_MS: i64 = 3 * HOUR_MS;
 /// The least change of the US AQI that is a trend: a fifth of one of its lower categories.
 const TREND_POINTS_MIN: i64 = 10;
+/// The least rise of the US AQI since the newest hour that replaces the trend of the hours. Minutes are noisier than those.
+const SUDDEN_POINTS_MIN: i32 = 25;
+const WORSENING: &str = "worsening";
 
 /// The published sites.
 pub(super) struct SiteList {
@@ -55,6 +59,7 @@ struct Summary {
     /// The median, or the upper of the two in the middle.
     aqi: Option<i32>,
     category: Option<i8>,
+    warning: Option<AreaWarning>,
     trend: Option<&'static str>,
     sensors: usize,
     calibrated: usize,
@@ -74,7 +79,9 @@ impl SiteList {
         hours: Option<&Hours>,
         now_ms: u64,
     ) -> SiteList {
-        let mut sites: Vec<Site> = sites.into_iter().map(|site| Site::new(page, site, now_ms as i64)).collect();
+        let air = PublicAir::of_sites(page.index, sites.iter().map(PublicSite::state).collect());
+        let mut sites: Vec<Site> =
+            sites.into_iter().zip(air).map(|(site, air)| Site::new(page, site, air, now_ms as i64)).collect();
         sites.sort_by(|a, b| a.id.cmp(&b.id));
         let body = CachedBody::json(&json!({
             "title": page.title,
@@ -103,11 +110,10 @@ impl SiteList {
 }
 
 impl Site {
-    fn new(page: &Publication, site: PublicSite, now_ms: i64) -> Site {
+    fn new(page: &Publication, site: PublicSite, mut air: PublicAir, now_ms: i64) -> Site {
         let hash = blake3::Hasher::new().update(page.salt.as_bytes()).update(site.site_id.as_bytes()).finalize();
         let name = site.site_name.unwrap_or_else(|| site.site_id.clone());
         let (latitude, longitude) = page.coarsen(site.latitude, site.longitude);
-        let mut air = PublicAir::of(page.index, site.pollutants, site.last_seen_ms);
         // A sensor's clock can be ahead.
         air.last_seen = air.last_seen.min(now_ms);
         Site {
@@ -135,11 +141,18 @@ fn summarize(sites: &[Site], hours: Option<&Hours>, now_ms: i64) -> Summary {
     rated.sort_by_key(|site| site.air.aqi);
     let median = rated.get(rated.len() / 2);
     let worst_category = rated.last().and_then(|site| site.air.category);
-    let changes: Vec<i64> = rated.iter().filter_map(|site| change(points_of(site, hours?)?, now_ms)).collect();
+    let changes: Vec<i64> = rated.iter().filter_map(|site| change_of(site, hours?, now_ms)).collect();
+    let category = median.and_then(|site| site.air.category);
+    let warnings = Vec::from_iter(sites.iter().filter_map(|site| site.air.warning));
+    let mut trend = trend(changes, rated.len());
+    if !warnings.is_empty() && trend != Some(WORSENING) {
+        trend = None;
+    }
     Summary {
         aqi: median.and_then(|site| site.air.aqi),
-        category: median.and_then(|site| site.air.category),
-        trend: trend(changes, rated.len()),
+        category,
+        warning: AreaWarning::of(warnings, category, rated.len()),
+        trend,
         sensors: rated.len(),
         calibrated: rated.iter().filter(|site| site.air.correction == Correction::Calibration).count(),
         corrected: rated.iter().filter(|site| site.air.correction == Correction::Epa).count(),
@@ -147,6 +160,20 @@ fn summarize(sites: &[Site], hours: Option<&Hours>, now_ms: i64) -> Summary {
         worst_sensors: rated.iter().filter(|site| site.air.category == worst_category).count(),
         is_wide: is_wide(&Vec::from_iter(rated.iter().map(|site| (site.latitude, site.longitude)))),
     }
+}
+
+/// Returns the change of the US AQI at a site. The hours lack the present one, so a sudden rise since takes precedence.
+fn change_of(site: &Site, hours: &Hours, now_ms: i64) -> Option<i64> {
+    if site.air.lacks_pm25() {
+        return None;
+    }
+    let points = points_of(site, hours)?;
+    if let Some((latest, newest)) = site.air.latest_us_aqi.zip(points.last()?.us_aqi)
+        && latest - newest >= SUDDEN_POINTS_MIN
+    {
+        return Some(i64::from(latest - newest));
+    }
+    change(points, now_ms)
 }
 
 /// Returns the hours of the pollutant that determines the index of a site.
@@ -183,7 +210,7 @@ fn trend(mut changes: Vec<i64>, rated: usize) -> Option<&'static str> {
     changes.sort_unstable();
     let median = changes[changes.len() / 2];
     Some(if median >= TREND_POINTS_MIN {
-        "worsening"
+        WORSENING
     } else if median <= -TREND_POINTS_MIN {
         "improving"
     } else {
@@ -210,7 +237,7 @@ mod tests {
         ];
         let expected = json!({
             "aqi": 155, "category": 4, "trend": null, "sensors": 4, "calibrated": 2, "corrected": 1,
-            "worst_category": 4, "worst_sensors": 2, "is_wide": false,
+            "worst_category": 4, "worst_sensors": 2, "is_wide": false, "warning": null,
         });
         assert_eq!(json!(summarize(&sites, None, 0)), expected);
         let unrated = summarize(&[Site::default()], None, 0);
