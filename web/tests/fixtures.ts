@@ -44,7 +44,7 @@ export const test = base.extend<{ open: Open; allowedErrors: RegExp[] }, { clust
 async function serveFromDisk(context: BrowserContext, directory: string) {
   // The browser does not know that a page from disk is on the loopback address, like the tile server of a test.
   await context.grantPermissions(["local-network-access"]);
-  await context.route(/:\d+\/(assets\/.*|public\/\w+(\?embed)?)?$/, async (route) => {
+  await context.route(/:\d+\/(assets\/.*|public\/\w+(\?.*)?)?$/, async (route) => {
     const { pathname } = new URL(route.request().url());
     if (pathname.startsWith("/assets/")) return route.fulfill({ path: join(directory, pathname) });
     // The policy depends on the node's settings and on the page.

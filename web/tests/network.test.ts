@@ -13,6 +13,8 @@ const test = base.extend({ cluster: [({}, use) => Cluster.runSingleNode(use), { 
 const [MINUTE_MS, HOUR_MS, DAY_MS] = [60_000, 3_600_000, 86_400_000];
 /** The colours of EPA-454/B-24-002. Of PM2.5, 5 µg/m³ is an AQI of 28, and 100 µg/m³ one of 182. */
 const [GREEN, RED] = ["#00e400", "#ff0000"];
+/** The public page darkens red, so that white numbers are readable on it. */
+const PUBLIC_RED = "#e00000";
 /** The ages of enough readings for a NowCast. */
 const AGES_MS = [2 * HOUR_MS, HOUR_MS, 0];
 const POSITIONS = { school: "lat=38.55,lon=-121.76", park: "lat=38.56,lon=-121.73", farm: "lat=38.53,lon=-121.72" };
@@ -364,7 +366,7 @@ test("the public page gives advice, the nearest sensor and a sensor's week, on a
   await expectAccessible(page);
   await page.setViewportSize({ width: 320, height: 300 });
   const link = page.getByRole("link", { name: "Open the full map" });
-  await expect(link).toHaveAttribute("href", "/public/shared");
+  await expect(link).toHaveAttribute("href", "/public/shared?lang=en");
   for (const part of [summary.getByText(/^The higher of/), link]) await expect(part).toBeInViewport({ ratio: 1 });
   await page.goto("about:blank");
   host.close();
@@ -391,12 +393,12 @@ test("the public page gives advice, the nearest sensor and a sensor's week, on a
   const csv = await page.getByRole("link", { name: /CSV/ }).getAttribute("href");
   expect(await (await fetch(cluster.url + csv)).text()).toContain("school");
   await expect(page.getByText("Positions are rounded to 500 metres")).toBeVisible();
-  await expect.poll(async () => [await hasColor(page, GREEN), await hasColor(page, RED)]).toEqual([true, false]);
+  await expect.poll(async () => [await hasColor(page, GREEN), await hasColor(page, PUBLIC_RED)]).toEqual([true, false]);
   await expectAccessible(page);
   await cluster.writeLines(AGES_MS.map((age_ms) => line("farm", 100, age_ms)));
   // The node reuses the list for ten times as long as it took, and the page then needs two requests to get a new one.
   const refresh = { timeout: 60_000 };
-  await expect.poll(() => hasColor(page, RED), refresh).toBe(true);
+  await expect.poll(() => hasColor(page, PUBLIC_RED), refresh).toBe(true);
   await expect(summary).toContainText(
     /^AQI 28.*Worse at 1 sensor: Unhealthy\. Near there: .*The median of only 3 sensors\./,
   );
@@ -404,11 +406,11 @@ test("the public page gives advice, the nearest sensor and a sensor's week, on a
   const nearest = region(page, "Nearest sensor");
   await button(nearest, "Find my nearest sensor").click();
   await expect(nearest).toContainText("This page may not use your position.");
-  // The visitor is 0.2° south of the farm, which is 22.2 km. Rounding moves the farm by at most 250 m north or south.
+  // The visitor is 0.2° south of the farm, which is 13.8 mi. Rounding moves the farm by at most 250 m north or south.
   await page.context().grantPermissions(["geolocation"]);
   await page.context().setGeolocation({ latitude: 38.33, longitude: -121.72 });
   await button(nearest, "Find my nearest sensor").click();
-  await expect(nearest).toContainText("farmabout 22 km awayAQI 182 · UnhealthyIt is too far away");
+  await expect(nearest).toContainText("farmabout 14 mi awayAQI 182 · UnhealthyIt is too far away");
   // No request has a body or a query, which could hold the position or the nearest sensor.
   expect([...requested].sort()).toEqual([
     "GET /api/v1/map",

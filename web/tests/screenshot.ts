@@ -100,7 +100,7 @@ test.describe("the network guide", () => {
 
       const text = "Volunteers run these sensors.";
       await cluster.overlay("publish", "air", "--title", "Air in our town", "--text", text, "--names");
-      await page.setViewportSize({ width: 1100, height: 760 });
+      await page.setViewportSize({ width: 1100, height: 940 });
       await page.goto(`${cluster.url}/public/air`);
       await expect(page.locator("body")).toContainText("library");
       await settle(page);

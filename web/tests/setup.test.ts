@@ -31,9 +31,13 @@ test("declares a table as suggested, publishes it and stops that", ({ page, allo
 
     const published = () => fetch(`${cluster.url}/api/v1/public/air`);
     await dialog.getByLabel("Title").fill("Our air");
+    await dialog.getByLabel("Show streets").check();
     await button(dialog, "Publish").click();
     await expect(page.getByRole("link", { name: "Public page" })).toHaveAttribute("href", "/public/air");
-    expect((await (await published()).json()).title).toBe("Our air");
+    expect(await (await published()).json()).toMatchObject({
+      title: "Our air",
+      map: { attribution: "© OpenStreetMap contributors" },
+    });
     await button(page, "Unpublish").click();
     await button(dialog, "Unpublish").click();
     await expect(button(page, "Publish")).toBeVisible();

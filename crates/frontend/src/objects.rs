@@ -27,6 +27,9 @@ pub trait PublicPages: Send + Sync + 'static {
     /// Returns the settings of a table's page, if it is published.
     fn publication(&self, table: &str) -> Option<Publication>;
 
+    /// Returns the settings of all pages, ordered by table.
+    fn publications(&self) -> Vec<Publication>;
+
     /// Returns the current state of all sites, or the history of the site with the given public ID.
     fn data<'a>(&'a self, table: &'a str, site: Option<&'a str>) -> BoxFuture<'a, Result<CachedBody, Failure>>;
 

@@ -151,6 +151,7 @@ pub const HTTP_ROUTES: &[(&str, Permission)] = &[
     ("/", Public),
     ("/assets/{name}", Public),
     ("/public/{name}", Public),
+    ("/api/v1/public", Public),
     ("/api/v1/public/{name}", Public),
     ("/api/v1/public/{name}/hourly.csv", Public),
     ("/api/v1/strategies", Public),

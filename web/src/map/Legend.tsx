@@ -8,11 +8,25 @@ export function Swatch({ scale, index }: { scale: Scale; index: number }) {
   return <span class={`swatch ${kind}`} style={{ "--fill": scale.classes[index]?.color }} />;
 }
 
+const ENGLISH = {
+  unusable: "Unusable",
+  noValue: "no value",
+  silent: "Silent",
+  sites: (sites: number) => count(sites, "site"),
+};
+
+interface LegendProps {
+  scale: Scale;
+  classes: Int8Array;
+  silence?: string;
+  words?: typeof ENGLISH;
+}
+
 /** Has an entry for silent sites if `silence` describes them, and one for sites without a usable value if there are any. */
-export function Legend({ scale, classes, silence }: { scale: Scale; classes: Int8Array; silence?: string }) {
+export function Legend({ scale, classes, silence, words = ENGLISH }: LegendProps) {
   const entries = scale.classes.map(({ label, range }, index) => ({ label, range, index }));
-  if (classes.includes(UNUSABLE)) entries.push({ label: "Unusable", range: "no value", index: UNUSABLE });
-  if (silence) entries.push({ label: "Silent", range: silence, index: SILENT });
+  if (classes.includes(UNUSABLE)) entries.push({ label: words.unusable, range: words.noValue, index: UNUSABLE });
+  if (silence) entries.push({ label: words.silent, range: silence, index: SILENT });
   return (
     <div class="legend-frame">
       <ul class={scale.label ? "legend index" : "legend"} aria-label={scale.title}>
@@ -24,11 +38,11 @@ export function Legend({ scale, classes, silence }: { scale: Scale; classes: Int
           >
             <span class="truncate" title={label}>
               {index < 0 && <Swatch scale={scale} index={index} />}
-              {label.replace("Unhealthy for Sensitive Groups", "Sensitive groups")}
+              {scale.classes[index]?.shortLabel ?? label}
             </span>
             <span class="note">
               <span>{range}</span>{" "}
-              <span class="count">{count(classes.filter((other) => other === index).length, "site")}</span>
+              <span class="count">{words.sites(classes.filter((other) => other === index).length)}</span>
             </span>
           </li>
         ))}

@@ -27,18 +27,33 @@ const SMOOTH_SITES_MAX = 1000;
 /** The zoom level at which a single site is shown with its surroundings. */
 const FIT_ZOOM_MAX = 14;
 
+const ENGLISH = {
+  controls: "Map controls. The arrow keys move the map, and + and - zoom it.",
+  picture: "Map of the sites",
+  zoomIn: "Zoom in",
+  zoomOut: "Zoom out",
+  reset: "Reset the view",
+  places: "Places:",
+  noTiles: "Cannot load the tiles.",
+  noOutlines: "Cannot load the outlines.",
+  noPlaces: "Cannot load the place names.",
+};
+
 interface SiteMapProps extends Markers {
   sites: MapSite[];
   /** Returns the second line of a site's tooltip. */
   describe: (site: number) => string;
   onSelect: (site: number | undefined) => void;
   streetMap?: StreetMap | null;
+  words?: typeof ENGLISH;
+  usesMiles?: boolean;
   /** Messages, which are shown in a corner. */
   children?: ComponentChildren;
 }
 
 export function SiteMap(props: SiteMapProps) {
   const { sites, classes, measures, styles, selected, describe, onSelect, streetMap, children } = props;
+  const { words = ENGLISH, usesMiles = false } = props;
   const { container, map, currentView, restingView, reset } = useLeaflet(sites, children ? MESSAGE_PX : 0);
   const view = (sites.length > SMOOTH_SITES_MAX && restingView) || currentView;
   const shift = { transform: view === currentView ? "none" : transformBetween(view!, currentView!) };
@@ -57,6 +72,11 @@ export function SiteMap(props: SiteMapProps) {
   const places = useRequest(isPlain && view ? "places" : null, () => loadPlaces(view!), view && placesVersion(view));
   const fonts = useRequest("fonts", () => document.fonts.ready);
 
+  useLayoutEffect(() => {
+    if (!map) return;
+    const bar = control.scale({ imperial: usesMiles, metric: !usesMiles }).addTo(map);
+    return () => void bar.remove();
+  }, [map, usesMiles]);
   useLayoutEffect(() => {
     if (view && outlines.data) outlines.data.draw(background.current!, view);
   }, [outlines.data, view, theme.value]);
@@ -91,24 +111,25 @@ export function SiteMap(props: SiteMapProps) {
   });
 
   const [x, y] = layout?.positions[pointed ?? -1] ?? [];
-  const problem = tiles.state === "failed" ? "tiles" : outlines.error ? "outlines" : places.error && "place names";
+  const problem =
+    tiles.state === "failed" ? words.noTiles : outlines.error ? words.noOutlines : places.error && words.noPlaces;
   return (
     <div class={x === undefined ? "map" : "map pointing"}>
       <canvas ref={background} style={shift} hidden={!outlines.data} />
-      <div ref={container} role="group" aria-label="Map controls. The arrow keys move the map, and + and - zoom it." />
+      <div ref={container} role="group" aria-label={words.controls} />
       <canvas ref={halos} style={shift} class="above" />
       <canvas ref={names} style={shift} class="above" />
-      <canvas ref={foreground} style={shift} class="above" role="img" aria-label="Map of the sites" />
+      <canvas ref={foreground} style={shift} class="above" role="img" aria-label={words.picture} />
       <div class="map-buttons">
-        <MapButton icon={Plus} label="Zoom in" onClick={() => map!.zoomIn()} />
-        <MapButton icon={Minus} label="Zoom out" onClick={() => map!.zoomOut()} />
-        <MapButton icon={Maximize} label="Reset the view" onClick={reset} />
+        <MapButton icon={Plus} label={words.zoomIn} onClick={() => map!.zoomIn()} />
+        <MapButton icon={Minus} label={words.zoomOut} onClick={() => map!.zoomOut()} />
+        <MapButton icon={Maximize} label={words.reset} onClick={reset} />
       </div>
       <p class="attribution">
-        {problem && <strong>Cannot load the {problem}. </strong>}
+        {problem && <strong>{problem} </strong>}
         {isPlain ? (
           <>
-            Places:{" "}
+            {words.places}{" "}
             <a href="https://www.geonames.org/" target="_blank" rel="noreferrer">
               GeoNames
             </a>{" "}
@@ -185,7 +206,6 @@ function useLeaflet(sites: Place[], top_px: number) {
       ...{ zoomControl: false, attributionControl: false },
     });
     if (isFramed) map.on("focus blur", ({ type }) => map.scrollWheelZoom[type === "focus" ? "enable" : "disable"]());
-    control.scale({ imperial: false }).addTo(map);
     map.on("movestart", () => (isMoved.current = true));
     map.on("move zoom viewreset resize", () => setCurrentView(viewOf(map)));
     map.on("moveend resize", () => setRestingView(viewOf(map)));

@@ -80,7 +80,8 @@ export function drawSites(canvas: HTMLCanvasElement, haloCanvas: HTMLCanvasEleme
     paint(context, [x, y]);
     if (!isLarge || index < 0) return;
     context.fillStyle = styles[index]!.ink;
-    context.fillText(number(measures[site]!), x, y + 4, 2 * radius - 3);
+    // A site with a class but without a measure has a warning.
+    context.fillText(Number.isNaN(measures[site]) ? "!" : number(measures[site]!), x, y + 4, 2 * radius - 3);
   }
   if (isLarge) {
     const worstFirst = visible.toSorted((a, b) => classes[b]! - classes[a]! || measures[b]! - measures[a]!);

@@ -10,6 +10,8 @@ export interface Reading {
 
 export interface Class {
   label: string;
+  /** Replaces `label` in the legend. */
+  shortLabel?: string;
   /** The values of the class, or their unit if the label gives them. */
   range: string;
   color: string;
@@ -43,6 +45,8 @@ const STATUS_WORDS = new Map([
   ["incomplete", "Too few readings"],
   ["stuck", "Stuck at one value"],
   ["channel missing", "One channel missing"],
+  ["unconfirmed", "Unconfirmed by neighbours"],
+  ["one channel", "One channel used"],
   ["extrapolated", "Beyond the calibrated range"],
 ]);
 
@@ -70,6 +74,7 @@ export function scaleOf({ name, label, categories }: IndexScale): Scale {
     const range = to === from ? `${from}` : isFinite(to) ? `${from}–${to}` : `${from}+`;
     return {
       label: name,
+      shortLabel: name.replace("Unhealthy for Sensitive Groups", "Sensitive groups"),
       range: `${word} ${range}`,
       color,
       ink: inkOn(color),

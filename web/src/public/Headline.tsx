@@ -1,73 +1,111 @@
 // Answers whether the air is safe: the category of the area, its trend, the health advice, and what they rest on.
 
-import { MoveRight, TrendingDown, TrendingUp } from "lucide-preact";
-import { count } from "../lib/format";
+import { MoveRight, TrendingDown, TrendingUp, TriangleAlert } from "lucide-preact";
 import { Swatch } from "../map/Legend";
 import { now, timeZoneOf, type Network } from "./api";
+import { fill, formatTime, indexTexts, plural, texts } from "./language";
 import type { Sensors } from "./sensors";
-import { describeAir, describeBasis, describeTime, NO_SENSORS } from "./wording";
+import { describeAir, describeBasis } from "./wording";
 
 /** An older response is described in the past tense. */
 const PRESENT_MS_MAX = 15 * 60_000;
 /** The arrows follow the index beside them. */
 const ARROWS = { improving: TrendingDown, steady: MoveRight, worsening: TrendingUp };
-/** Black is hard to read on pure red, and white has too little contrast with it, so the figure has a darker red. */
-const RED_FIGURE = { "--fill": "#e00000", "--ink": "#fff" };
 
 export function Headline({ network, sensors }: { network: Network; sensors: Sensors }) {
-  const { summary, scale: index, generated_at } = network;
-  const { sites, classes, scale } = sensors;
-  const isWide = summary.is_wide;
-  if (summary.category === null || !classes.some((category) => category >= 0)) {
+  const { summary, generated_at } = network;
+  const { warning } = summary;
+  const { sites, scale } = sensors;
+  const { headline, error } = texts();
+  const category = warning?.category ?? summary.category;
+  if (category === null || !sites.some((site) => site.aqi !== null || site.warning)) {
     return (
-      <section class="card headline" aria-label="Summary">
+      <section class="card headline" aria-label={headline.title}>
         <p class="figure" aria-hidden="true">
           <strong>?</strong>
         </p>
-        <h2 aria-live="polite">Air quality is unknown at present.</h2>
+        <h2 aria-live="polite">
+          <span>{headline.unknown}</span>
+        </h2>
         <p class="advice">
-          {sites.length === 0 ? NO_SENSORS : "No sensor has a usable, recent value."} This does not mean that the air is
-          clean.
+          {sites.length === 0 ? headline.noSensors : headline.noValues} {headline.notClean}
         </p>
       </section>
     );
   }
 
+  const index = indexTexts(network.scale);
   const isStale = now() - generated_at > PRESENT_MS_MAX;
-  const staleTime = isStale ? describeTime(generated_at, timeZoneOf(network)) : undefined;
-  const { color, ink, hasHalo } = scale.classes[summary.category - 1]!;
-  const Arrow = !isStale && summary.trend && ARROWS[summary.trend];
-  const worst = (summary.worst_category ?? summary.category) - 1;
+  const staleTime = isStale ? formatTime(generated_at, timeZoneOf(network)) : undefined;
+  const Icon = warning ? TriangleAlert : !isStale && summary.trend && ARROWS[summary.trend];
+  const isLocalWarning = warning && !warning.is_widespread;
+  const scope = isLocalWarning ? headline.nearThere : summary.is_wide || isStale ? headline.atThatLevel : "{advice}";
+  const worst = summary.worst_category ?? category;
   // The advice for the area would not protect the people near such sensors.
-  const isMuchWorse = worst > summary.category || (scale.classes[worst]!.hasHalo && !hasHalo);
-  const colors = color.toLowerCase() === "#ff0000" ? RED_FIGURE : { "--fill": color, "--ink": ink };
+  const isMuchWorse = worst > category + 1 || (isHarmful(worst) && !isHarmful(category));
+  const { color, ink } = scale.classes[category - 1]!;
+
+  function isHarmful(category: number | null) {
+    return category !== null && scale.classes[category - 1]!.hasHalo;
+  }
+  function advise(text: string, category: number) {
+    return fill(text, { advice: index.categories[category - 1]!.advice });
+  }
   return (
-    <section class="card headline" aria-label="Summary" style={colors}>
+    <section
+      class={warning ? "card headline warned" : "card headline"}
+      aria-label={headline.title}
+      style={{ "--fill": color, "--ink": ink }}
+    >
       <p class="figure">
-        <span>{scale.label}</span> <strong>{summary.aqi}</strong>
-        {Arrow && <Arrow aria-hidden="true" />}
+        <span>{scale.label}</span> <strong>{summary.aqi ?? "?"}</strong>
+        {Icon && <Icon aria-hidden="true" />}
       </p>
-      <h2 aria-live="polite">{describeAir(summary, index, { isWide, staleTime })}</h2>
+      <h2 aria-live="polite">
+        <span>{describeAir(summary, index, staleTime)}</span>
+      </h2>
       <p class="advice">
-        {(isWide || isStale) && "At that level: "}
-        {index.categories[summary.category - 1]!.advice}{" "}
+        {advise(scope, category)}{" "}
+        {isLocalWarning && isHarmful(summary.category) && `${advise(headline.elsewhere, summary.category!)} `}
         <span class="note">
-          Source:{" "}
-          <a href={index.advice_url} target="_blank" rel="noreferrer">
-            {index.advice_source}
+          {headline.source}{" "}
+          <a href={network.scale.advice_url} target="_blank" rel="noreferrer">
+            {index.source}
           </a>
         </span>
       </p>
-      {worst >= summary.category && (
+      {worst > category && (
         <p class="worse">
-          <Swatch scale={scale} index={worst} />
+          <Swatch scale={scale} index={worst - 1} />
           <strong>
-            Worse at {count(summary.worst_sensors, "sensor")}: {scale.classes[worst]!.label}.
+            {plural(headline.worse, summary.worst_sensors, { category: scale.classes[worst - 1]!.label })}
           </strong>{" "}
-          {isMuchWorse && <span class="detail">Near there: {index.categories[worst]!.advice}</span>}
+          {isMuchWorse && <span class="detail">{advise(headline.nearThere, worst)}</span>}
         </p>
       )}
-      <p class="note basis">{describeBasis(summary, sites.length, isWide)}</p>
+      {2 * Math.max(category, worst) > scale.classes.length && <SmokeActions />}
+      {summary.sensors > 0 && (
+        <p class="note basis">
+          {warning && `${texts().warning.delay} `}
+          {describeBasis(summary, sites.length)}{" "}
+          <span class="detail">{sites.some((site) => site.value_low !== null) ? error.choose : error.unknown}</span>
+        </p>
+      )}
     </section>
+  );
+}
+
+/** Supplements the advice in the upper half of a scale. It is conditional, because sensors cannot identify smoke. */
+function SmokeActions() {
+  const { smoke } = texts();
+  return (
+    <div class="smoke">
+      <strong>{smoke.title}</strong>
+      <ul>
+        <li>{smoke.windows}</li>
+        <li>{smoke.filter}</li>
+        <li>{smoke.mask}</li>
+      </ul>
+    </div>
   );
 }

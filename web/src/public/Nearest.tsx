@@ -1,12 +1,13 @@
-// Finds the rated sensor that is nearest to the visitor.
+// Finds the usable sensor that is nearest to the visitor.
 //
 // The position never leaves the browser. The sensor is not opened, nor the map moved, until the visitor chooses it,
 // because the requests for its history and for tiles would reveal the neighbourhood.
 
 import { LocateFixed } from "lucide-preact";
 import { useMemo, useState } from "preact/hooks";
-import { number } from "../lib/format";
+import { stored } from "../lib/stored";
 import type { Network } from "./api";
+import { fill, formatDistance, indexTexts, texts, type Texts } from "./language";
 import { SensorButton } from "./SensorList";
 import { distance_km, type Point, type Sensors } from "./sensors";
 
@@ -16,6 +17,9 @@ const NEAR_KM_MAX = 10;
 const ACCURACY_M_MAX = 2000;
 const LOCATING: PositionOptions = { timeout: 20_000, maximumAge: 60_000 };
 
+/** The last position, rounded to about 100 m. The nearest usable sensor may be another at the next visit. */
+const saved = stored<(Point & { accuracy: number }) | null>("position", null);
+
 interface NearestProps {
   network: Network;
   sensors: Sensors;
@@ -23,75 +27,108 @@ interface NearestProps {
 }
 
 export function Nearest({ network, sensors, onSelect }: NearestProps) {
-  const [position, setPosition] = useState<GeolocationCoordinates>();
-  const [message, setMessage] = useState("Your position stays in this browser.");
+  const position = saved.value;
+  const words = texts().nearest;
+  const [state, setState] = useState<keyof Texts["nearest"]>("private");
   const { places, measures, classes } = sensors;
   const nearest = useMemo(() => position && findNearest(sensors, position), [position, places, measures]);
+  const unconfirmed = position && findUnconfirmed(sensors, position, Math.min(nearest?.km ?? Infinity, NEAR_KM_MAX));
 
   function locate() {
-    if (!isSecureContext || !navigator.geolocation) {
-      return setMessage("Browsers share a position only with pages on HTTPS. Choose a sensor on the map instead.");
-    }
-    setMessage("Finding your position…");
-    navigator.geolocation.getCurrentPosition(({ coords }) => setPosition(coords), fail, LOCATING);
+    if (!isSecureContext || !navigator.geolocation) return setState("insecure");
+    setState("locating");
+    navigator.geolocation.getCurrentPosition(save, fail, LOCATING);
+  }
+  function save({ coords: { latitude, longitude, accuracy } }: GeolocationPosition) {
+    saved.value = { latitude: Number(latitude.toFixed(3)), longitude: Number(longitude.toFixed(3)), accuracy };
+    setState("found");
   }
   function fail(error: GeolocationPositionError) {
-    setMessage(
-      error.code === error.PERMISSION_DENIED
-        ? "This page may not use your position. Allow it in the browser, or choose a sensor on the map."
-        : "Your position cannot be found. Try again, or choose a sensor on the map.",
-    );
+    setState(error.code === error.PERMISSION_DENIED ? "denied" : "failed");
+  }
+  function forget() {
+    saved.value = null;
+    setState("private");
   }
 
   function describeResult(): string {
-    if (!position) return message;
-    if (!nearest) return "No sensor has a current value.";
+    if (!position) return words[state];
+    if (!nearest) return texts().headline.noValues;
+    const { summary } = network;
     const notes = [];
     const category = classes[nearest.site]!;
-    if (nearest.km > NEAR_KM_MAX) notes.push("It is too far away to say much about your air.");
-    else if (category + 1 !== network.summary.category) notes.push(network.scale.categories[category]!.advice);
+    // Milder advice must not contradict a warning.
+    const needsAdvice = summary.warning ? category + 1 >= summary.warning.category : category + 1 !== summary.category;
+    if (nearest.km > NEAR_KM_MAX) notes.push(words.far);
+    else if (needsAdvice || sensors.sites[nearest.site]!.warning)
+      notes.push(indexTexts(network.scale).categories[category]!.advice);
     if (position.accuracy > ACCURACY_M_MAX) {
-      notes.push(`Your position may be wrong by ${number(Math.round(position.accuracy / 1000))} km.`);
+      notes.push(fill(words.inaccurate, { distance: formatDistance(position.accuracy / 1000, network.time_zone) }));
     }
     return notes.join(" ");
   }
 
   return (
-    <section class="card nearest" aria-label="Nearest sensor" aria-live="polite">
-      <h2>{nearest ? "Your nearest sensor" : "How is the air near you?"}</h2>
+    <section class="card nearest" aria-label={words.title} aria-live="polite">
+      <h2>{!nearest ? words.question : state === "found" ? words.found : words.saved}</h2>
+      {unconfirmed && (
+        <>
+          <SensorButton
+            {...{ sensors, onSelect }}
+            site={unconfirmed.site}
+            note={describeDistance(unconfirmed.km, network)}
+          />
+          <p class="note">{texts().sensor.unconfirmed}</p>
+        </>
+      )}
       {nearest ? (
-        <SensorButton
-          {...{ sensors, onSelect }}
-          site={nearest.site}
-          note={describeDistance(nearest.km, network.grid_m)}
-        />
+        <SensorButton {...{ sensors, onSelect }} site={nearest.site} note={describeDistance(nearest.km, network)} />
       ) : (
         <button class="button primary" onClick={locate}>
           <LocateFixed aria-hidden="true" />
-          Find my nearest sensor
+          {words.find}
         </button>
       )}
       <p class="note">{describeResult()}</p>
+      {position && (
+        <button class="action" onClick={forget}>
+          {words.forget}
+        </button>
+      )}
     </section>
   );
 }
 
-/** Of the sensors that share a position, returns the one with the highest index, which the map shows. */
-function findNearest({ places, measures }: Sensors, from: Point): { site: number; km: number } | undefined {
+/** Of the sensors that share a position, returns the worst, which the map shows. */
+function findNearest({ places, classes, measures }: Sensors, from: Point): { site: number; km: number } | undefined {
+  function isWorse(a: number, b: number) {
+    return (classes[a]! - classes[b]! || measures[a]! - measures[b]!) > 0;
+  }
   let nearest;
   for (const [site, place] of places.entries()) {
-    if (Number.isNaN(measures[site])) continue;
+    if (classes[site]! < 0) continue;
     const km = distance_km(from, place);
-    if (!nearest || km < nearest.km || (km === nearest.km && measures[site]! > measures[nearest.site]!)) {
+    if (!nearest || km < nearest.km || (km === nearest.km && isWorse(site, nearest.site))) {
       nearest = { site, km };
     }
   }
   return nearest;
 }
 
+/** Returns the nearest unconfirmed sensor within `km_max`. It may be alone in real smoke, so it is not passed over. */
+function findUnconfirmed({ sites }: Sensors, from: Point, km_max: number): { site: number; km: number } | undefined {
+  let nearest: { site: number; km: number } | undefined;
+  for (const [site, state] of sites.entries()) {
+    if (state.status !== "unconfirmed") continue;
+    const km = distance_km(from, state);
+    if (km <= (nearest?.km ?? km_max)) nearest = { site, km };
+  }
+  return nearest;
+}
+
 /** Gives no distance below the size of the grid, to which the positions of sensors are rounded. */
-function describeDistance(km: number, grid_m: number | null): string {
+function describeDistance(km: number, { grid_m, time_zone }: Network): string {
   const least_km = Math.max(0.1, (grid_m ?? 0) / 1000);
-  if (km < least_km) return `within about ${number(least_km)} km`;
-  return `about ${km < 10 ? km.toFixed(1) : number(Math.round(km))} km away`;
+  const { within, away } = texts().nearest;
+  return fill(km < least_km ? within : away, { distance: formatDistance(Math.max(km, least_km), time_zone) });
 }

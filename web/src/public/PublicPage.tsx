@@ -2,22 +2,26 @@
 
 import { Download, ExternalLink } from "lucide-preact";
 import { useEffect, useRef, useState } from "preact/hooks";
-import { count } from "../lib/format";
 import { useRefreshed, useTicks } from "../lib/refresh";
 import { Legend } from "../map/Legend";
 import { SiteMap } from "../map/SiteMap";
 import { CSV_PATH, loadNetwork, NotPublished, timeZoneOf, type Network } from "./api";
 import { Headline } from "./Headline";
+import { fill, formatTime, language, LANGUAGES, plural, texts, usesMiles } from "./language";
+import { LanguageSelect } from "./LanguageSelect";
 import { Nearest } from "./Nearest";
 import { SensorDetails } from "./SensorDetails";
 import { SensorList } from "./SensorList";
 import { describeAge, describeSensor, useSensors, type Sensors } from "./sensors";
-import { describeTime } from "./wording";
 
 /** A larger response is requested less often, which bounds the data that a phone loads in a minute. */
 const POLL_MS_MIN = 5000;
 const POLL_MS_MAX = 120_000;
 const POLL_MS_PER_SITE = 30;
+/** Captures a web address, without the punctuation that follows it. */
+const ADDRESS = /(https?:\/\/[^\s<>"]*[^\s<>".,;:!?)])/;
+/** Marks the entry that opening a sensor adds to the browser's history. */
+const OPENED = "opened";
 
 const isEmbed = new URLSearchParams(location.search).has("embed");
 
@@ -28,29 +32,34 @@ export function PublicPage() {
   useEffect(() => setPoll(Math.max(POLL_MS_MIN, Math.min(sites * POLL_MS_PER_SITE, POLL_MS_MAX))), [sites]);
 
   const network = error instanceof NotPublished ? undefined : data;
-  const title = network?.title || "Air quality";
+  const { page } = texts();
+  const hasOwnTitle = network?.title && network.title !== LANGUAGES.en!.page.title;
+  const title = hasOwnTitle ? network.title : page.title;
   useEffect(() => void (document.title = title), [title]);
   const Content = isEmbed ? Embed : Whole;
   return (
     <main class={isEmbed ? "public embed" : "public"}>
       <header>
         <h1>{title}</h1>
-        {network && <span class="note">Updated {describeTime(network.generated_at, timeZoneOf(network))}</span>}
+        {network && (
+          <span class="note">
+            {fill(page.updated, { time: formatTime(network.generated_at, timeZoneOf(network)) })}
+          </span>
+        )}
+        {!isEmbed && <LanguageSelect />}
       </header>
       {error ? (
         <p class="notice bad" role="alert">
-          {error instanceof NotPublished
-            ? "This map is not published."
-            : `The server does not answer${network ? ", so these readings may be out of date" : ""}. Trying again…`}
+          {error instanceof NotPublished ? page.notPublished : network ? page.outdated : page.offline}
         </p>
       ) : (
         network?.is_complete === false && (
           <p class="notice warn" role="status">
-            Some readings may be missing or out of date.
+            {page.incomplete}
           </p>
         )
       )}
-      {network ? <Content network={network} /> : !error && <p class="empty">Loading…</p>}
+      {network ? <Content network={network} /> : !error && <p class="empty">{page.loading}</p>}
     </main>
   );
 }
@@ -58,6 +67,7 @@ export function PublicPage() {
 function Whole({ network }: { network: Network }) {
   const sensors = useSensors(network);
   const [selected, select] = useSelected(network);
+  const { page } = texts();
   const side = useRef<HTMLDivElement>(null);
   function onSelect(site: number | undefined) {
     if (site === selected) return;
@@ -74,12 +84,10 @@ function Whole({ network }: { network: Network }) {
           <MapCard {...{ network, sensors, selected, onSelect }} />
         </div>
         <div ref={side} class="stack">
+          {network.text && <About text={network.text} />}
           {network.sites.length > 0 && <Nearest {...{ network, sensors, onSelect }} />}
           {selected === undefined ? (
-            <>
-              {network.text && <About text={network.text} />}
-              <SensorList {...{ sensors, onSelect }} />
-            </>
+            <SensorList {...{ sensors, onSelect }} />
           ) : (
             <SensorDetails {...{ network, sensors }} site={selected} onClose={() => onSelect(undefined)} />
           )}
@@ -87,15 +95,16 @@ function Whole({ network }: { network: Network }) {
       </div>
       <footer class="note">
         <p>
-          {sensors.scale.title}. {!!network.grid_m && `Positions are rounded to ${count(network.grid_m, "metre")}. `}
-          Where sensors share a position, the map shows the highest.{" "}
+          {sensors.scale.title}. {!!network.grid_m && fill(page.grid, { metres: network.grid_m })} {page.shared}{" "}
+          {texts().language.unreviewed}{" "}
           <a href="/assets/licenses.txt" target="_blank">
-            Licences
-          </a>
+            {page.licences}
+          </a>{" "}
+          · <a href="/#/">{page.console}</a>
         </p>
         <a class="action" href={CSV_PATH} download>
           <Download aria-hidden="true" />
-          Download the last 7 days (CSV)
+          {page.download}
         </a>
       </footer>
     </>
@@ -105,19 +114,22 @@ function Whole({ network }: { network: Network }) {
 function Embed({ network }: { network: Network }) {
   const sensors = useSensors(network);
   const [selected, onSelect] = useSelected(network);
+  const { page } = texts();
   return (
     <>
       <div class="sensors">
-        <div class="scroll" tabIndex={0} role="group" aria-label="Air quality and advice">
+        <div class="scroll" tabIndex={0} role="group" aria-label={page.advice}>
           <Headline {...{ network, sensors }} />
         </div>
         <MapCard {...{ network, sensors, selected, onSelect }} />
       </div>
       <footer>
-        <a class="action" href={location.pathname + location.hash} target="_blank">
-          {selected === undefined ? "Open the full map" : "Open this sensor in the full map"}
+        <a class="action" href={`${location.pathname}?lang=${language.value}${location.hash}`} target="_blank">
+          {selected === undefined ? page.openMap : page.openSensor}
           <ExternalLink aria-hidden="true" />
         </a>
+        <LanguageSelect />
+        {language.value !== "en" && <span class="note">{texts().language.unreviewed}</span>}
       </footer>
     </>
   );
@@ -132,47 +144,68 @@ interface MapCardProps {
 
 function MapCard({ network, sensors, selected, onSelect }: MapCardProps) {
   const { places, classes, measures, scale } = sensors;
+  const { page, map, legend } = texts();
   return (
-    <section class="card map-card" aria-label="Map">
+    <section class="card map-card" aria-label={page.map}>
       <SiteMap
         {...{ classes, measures, selected, onSelect }}
         sites={places}
         styles={scale.classes}
         streetMap={network.map}
+        words={map}
+        usesMiles={usesMiles(network.time_zone)}
         describe={(site) => `${describeSensor(sensors, site)} · ${describeAge(sensors, site)}`}
       />
-      <Legend scale={scale} classes={classes} silence="not reporting" />
+      <Legend
+        scale={scale}
+        classes={classes}
+        silence={legend.silence}
+        words={{ ...legend, sites: (count) => plural(legend.sites, count) }}
+      />
     </section>
   );
 }
 
-/** Shows the operator's text, in which blank lines separate paragraphs. */
+/** Shows the operator's text, in which blank lines separate paragraphs, and web addresses are links. */
 function About({ text }: { text: string }) {
   return (
-    <section class="card about" aria-label="About this network">
+    <section class="card about" aria-label={texts().page.about}>
       <div class="scroll" tabIndex={0}>
-        <h2>About this network</h2>
+        <h2>{texts().page.about}</h2>
         {text.split(/\n\s*\n/).map((paragraph, index) => (
-          <p key={index}>{paragraph}</p>
+          <p key={index}>
+            {paragraph.split(ADDRESS).map((part, at) =>
+              at % 2 === 0 ? (
+                part
+              ) : (
+                <a href={part} target="_blank" rel="noreferrer">
+                  {part}
+                </a>
+              ),
+            )}
+          </p>
         ))}
       </div>
     </section>
   );
 }
 
-/** Keeps the selected sensor in the address, as in `#site=ID`. */
+/** Keeps the selected sensor in the address, as in `#site=ID`. Except in a frame, Back closes the sensor. */
 function useSelected({ sites }: Network): [number | undefined, (site: number | undefined) => void] {
   const read = () => new URLSearchParams(location.hash.slice(1)).get("site") ?? undefined;
   const [id, setId] = useState(read);
   useEffect(() => {
     const follow = () => setId(read());
-    addEventListener("hashchange", follow);
-    return () => removeEventListener("hashchange", follow);
+    addEventListener("popstate", follow);
+    return () => removeEventListener("popstate", follow);
   }, []);
   function select(index: number | undefined) {
     const site = sites[index ?? -1]?.id;
     const hash = site === undefined ? "" : `#${new URLSearchParams({ site })}`;
-    history.replaceState(null, "", location.pathname + location.search + hash);
+    const address = location.pathname + location.search + hash;
+    if (site === undefined && history.state === OPENED) history.back();
+    else if (id === undefined && !isEmbed) history.pushState(OPENED, "", address);
+    else history.replaceState(history.state, "", address);
     setId(site);
   }
   const found = sites.findIndex((site) => site.id === id);

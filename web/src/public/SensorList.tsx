@@ -1,10 +1,9 @@
 // Lists the sensors, which gives the keyboard and screen readers the same access as the map.
 
 import { useMemo, useState } from "preact/hooks";
-import { number } from "../lib/format";
 import { Swatch } from "../map/Legend";
+import { fill, number, texts } from "./language";
 import { describeAge, describeSensor, type Sensors } from "./sensors";
-import { NO_SENSORS } from "./wording";
 
 /** The number of rows at first, and after "Show more". The search finds the other sensors. */
 const LISTED_FIRST = 12;
@@ -19,6 +18,7 @@ interface ListProps {
 
 export function SensorList({ sensors, onSelect }: ListProps) {
   const { places, classes } = sensors;
+  const { list, headline } = texts();
   const [search, setSearch] = useState("");
   const [limit, setLimit] = useState(LISTED_FIRST);
   const alphabetical = useMemo(
@@ -34,24 +34,23 @@ export function SensorList({ sensors, onSelect }: ListProps) {
   }, [alphabetical, classes, search]);
   const isCut = matches.length > limit;
   return (
-    <section class="card panel" aria-label="Sensors">
+    <section class="card panel" aria-label={list.title}>
       <header>
-        <h2 tabIndex={-1}>Sensors</h2>
+        <h2 tabIndex={-1}>{list.title}</h2>
         <span class="note">
-          {isCut && `${limit} of `}
-          {number(matches.length)}
+          {isCut ? fill(list.part, { shown: limit, count: matches.length }) : number(matches.length)}
         </span>
         <div class="actions">
           <input
             type="search"
-            aria-label="Find a sensor"
-            placeholder="Find a sensor"
+            aria-label={list.search}
+            placeholder={list.search}
             value={search}
             onInput={(event) => setSearch(event.currentTarget.value)}
           />
         </div>
       </header>
-      {matches.length === 0 && <p class="empty">{places.length === 0 ? NO_SENSORS : "No sensor has this name."}</p>}
+      {matches.length === 0 && <p class="empty">{places.length === 0 ? headline.noSensors : list.noMatch}</p>}
       <div class="scroll">
         <ul class="list">
           {matches.slice(0, limit).map((site) => (
@@ -62,7 +61,7 @@ export function SensorList({ sensors, onSelect }: ListProps) {
         </ul>
         {isCut && limit < LISTED_MAX && (
           <button class="more" onClick={() => setLimit(LISTED_MAX)}>
-            Show more
+            {list.more}
           </button>
         )}
       </div>

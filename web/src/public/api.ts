@@ -19,7 +19,14 @@ export interface PublicSite {
   /** The parameter that determines `aqi`. */
   parameter: string | null;
   value: number | null;
+  /** The 90 % interval of `value`, or null if the error is unknown. */
+  value_low: number | null;
+  value_high: number | null;
+  /** The raw value of an unconfirmed site. */
+  reading: number | null;
   unit: string | null;
+  /** The latest readings of this site or of those nearby, in µg/m³, if they are much worse than `aqi`. */
+  warning: { kind: "rising" | "nearby"; parameter: string; value: number; category: number } | null;
 }
 
 /** Describes the rated sites, which are those with an index. Categories count from 1. */
@@ -36,6 +43,8 @@ export interface Summary {
   worst_sensors: number;
   /** Whether the sites are too far apart to share their air. */
   is_wide: boolean;
+  /** The sites whose warning is worse than `category`. They need not be rated. */
+  warning: { category: number; sensors: number; is_widespread: boolean } | null;
 }
 
 export interface Network {

@@ -4,8 +4,12 @@ import "../styles/theme.css";
 import "../styles/controls.css";
 import "../styles/content.css";
 import { render } from "preact";
+import { applyLanguage } from "./LanguageSelect";
 import { PublicPage } from "./PublicPage";
+import { replaceElementsWhenTextChanges } from "./translator";
 import "./public.css";
 import "./embed.css";
 
+applyLanguage();
+replaceElementsWhenTextChanges();
 render(<PublicPage />, document.getElementById("app")!);

@@ -1,23 +1,16 @@
 // Prepares the sites of a response for the map, the list and the search for the nearest one.
 
 import { useMemo } from "preact/hooks";
-import { describeStatus, scaleOf, SILENT, span, UNUSABLE, type Scale } from "../map/readings";
+import { scaleOf, SILENT, unitSymbol, UNUSABLE, type IndexScale, type Scale, type UnitSymbols } from "../map/readings";
 import type { MapSite } from "../map/view";
 import { now, type Network, type PublicSite } from "./api";
+import { fill, formatAge, formatDistance, indexTexts, locale, number, texts } from "./language";
 
 /** The mean radius of the Earth. */
 const EARTH_KM = 6371;
 const RADIANS = Math.PI / 180;
-const DIRECTIONS = ["N", "NE", "E", "SE", "S", "SW", "W", "NW"];
-/** The statuses whose words in the console assume knowledge of sensors or of Overlay. */
-const VISITOR_WORDS = new Map([
-  ["channels disagree", "Inconsistent readings"],
-  ["channel missing", "Sensor partly failed"],
-  ["flagged", "Withheld by the operator"],
-  ["no humidity", "Humidity missing"],
-  ["too few hours", "Too few readings"],
-  ["no index", "Cannot be rated"],
-]);
+/** Black is hard to read on pure red, and white has too little contrast with it. */
+const READABLE_RED = "#e00000";
 
 export type Point = Pick<PublicSite, "latitude" | "longitude">;
 
@@ -25,47 +18,81 @@ export type Point = Pick<PublicSite, "latitude" | "longitude">;
 export interface Sensors {
   sites: PublicSite[];
   places: MapSite[];
-  /** The index, or NaN. */
+  /** The index, or NaN if there is none or the site has a warning. */
   measures: number[];
-  /** The category from 0, `SILENT` or `UNUSABLE`. */
+  /** The category from 0, `SILENT` or `UNUSABLE`. The category of a warning replaces that of the index. */
   classes: Int8Array;
   scale: Scale;
+  units: UnitSymbols;
 }
 
 /** Keeps each part of the result until its content changes, so that a response without news draws nothing. */
-export function useSensors({ sites, scale: index, fresh_max_ms }: Network): Sensors {
-  const scale = useMemo(() => scaleOf(index), [index.name]);
+export function useSensors(network: Network): Sensors {
+  const sites = network.sites.map((site) => expire(site, network));
+  const scale = useMemo(() => translateScale(network.scale), [network.scale.name, locale.value]);
   const placesKey = useMemo(
     () => sites.map((site) => `${site.latitude} ${site.longitude} ${site.name}`).join(),
-    [sites],
+    [network.sites],
   );
-  const places = useMemo(() => toPlaces(sites), [placesKey]);
-
-  // Readings also expire while the server does not answer.
-  const fresh_ms = now() - fresh_max_ms;
-  const states = sites.map((site) =>
-    site.status === "silent" || site.last_seen < fresh_ms ? SILENT : (site.aqi ?? UNUSABLE),
-  );
-  const { measures, classes } = useMemo(
-    () => ({
-      measures: states.map((state) => (state < 0 ? NaN : state)),
-      classes: Int8Array.from(states, (state) => (state < 0 ? state : scale.classify(state))),
-    }),
-    [states.join(), scale],
-  );
-  return { sites, places, measures, classes, scale };
+  const places = useMemo(() => toPlaces(network), [placesKey, locale.value]);
+  const measures = sites.map(({ aqi, warning }) => (warning ? NaN : (aqi ?? NaN)));
+  const classes = Int8Array.from(sites, (site) => classify(site, scale));
+  const markers = useMemo(() => ({ measures, classes }), [measures.join(), classes.join()]);
+  return { sites, places, ...markers, scale, units: network.unit_symbols };
 }
 
-/** Returns text such as `AQI 28 · Good`, or the reason why a site has no index. */
-export function describeSensor({ sites, measures, classes, scale }: Sensors, site: number): string {
-  const category = scale.classes[classes[site]!];
-  if (category) return `${scale.label} ${measures[site]} · ${category.label}`;
-  const { status } = sites[site]!;
-  return classes[site] === SILENT ? "Silent" : (VISITOR_WORDS.get(status) ?? describeStatus(status));
+/** Removes the values that have become too old while the server did not answer. */
+function expire(site: PublicSite, { generated_at, fresh_max_ms }: Network): PublicSite {
+  const fresh_ms = now() - fresh_max_ms;
+  if (site.last_seen >= fresh_ms) return site;
+  const warning = generated_at >= fresh_ms ? site.warning : null;
+  return { ...site, status: "silent", aqi: null, value: null, reading: null, warning };
+}
+
+function classify({ status, aqi, warning }: PublicSite, scale: Scale): number {
+  if (status === "silent") return SILENT;
+  // The readings of its neighbours do not make a sensor usable.
+  if (aqi === null && warning?.kind !== "rising") return UNUSABLE;
+  return warning ? warning.category - 1 : scale.classify(aqi!);
+}
+
+function translateScale(index: IndexScale): Scale {
+  const words = indexTexts(index);
+  const categories = index.categories.map((category, at) => ({
+    ...category,
+    name: words.categories[at]!.name,
+    color: category.color === "#FF0000" ? READABLE_RED : category.color,
+  }));
+  const scale = scaleOf({ ...index, label: words.label, categories });
+  return {
+    ...scale,
+    classes: scale.classes.map((style, at) => ({ ...style, shortLabel: words.categories[at]!.short })),
+  };
+}
+
+/** Returns text such as `AQI 28 · Good`, or the reason why a site has no index. A warning replaces the category. */
+export function describeSensor({ sites, classes, scale, units }: Sensors, site: number): string {
+  const { aqi, status, warning, parameter, reading, unit } = sites[site]!;
+  const reasons: Record<string, string> = texts().status;
+  const parts = [aqi === null ? (reasons[status] ?? reasons["no index"]) : `${scale.label} ${aqi}`];
+  if (status === "unconfirmed" && reading !== null)
+    parts.push(describeReading(parameter!, reading, unitSymbol(unit ?? "", units)));
+  const category = scale.classes[warning ? warning.category - 1 : classes[site]!]?.label;
+  if (category) parts.push(warning ? fill(texts().warning[warning.kind], { category }) : category);
+  return parts.join(" · ");
+}
+
+export function describeReading(parameter: string, value: number, symbol: string): string {
+  return `${describeParameter(parameter)} ${number(value)} ${symbol}`;
+}
+
+/** Translates the name of a pollutant, unless it is a symbol such as `NO2`. */
+export function describeParameter(parameter: string): string {
+  return parameter === "OZONE" ? texts().sensor.ozone : parameter;
 }
 
 export function describeAge({ sites }: Sensors, site: number): string {
-  return `${span(now() - sites[site]!.last_seen)} ago`;
+  return formatAge(now() - sites[site]!.last_seen);
 }
 
 /** Returns the distance on a great circle, by the haversine formula. */
@@ -77,22 +104,23 @@ export function distance_km(from: Point, to: Point): number {
 }
 
 /** Names the sites that have no name by their position, so that a visitor can choose one without the map. */
-function toPlaces(sites: PublicSite[]): MapSite[] {
+function toPlaces({ sites, time_zone }: Network): MapSite[] {
   const centre = centreOf(sites);
   return sites.map(({ name, latitude, longitude }) => ({
-    name: name || describePosition({ latitude, longitude }, centre),
+    name: name || describePosition({ latitude, longitude }, centre, time_zone),
     latitude,
     longitude,
     isUnnamed: !name,
   }));
 }
 
-function describePosition(point: Point, centre: Point): string {
+function describePosition(point: Point, centre: Point, timeZone: string | null): string {
   const km = distance_km(centre, point);
-  if (km < 0.05) return "At the centre";
+  if (km < 0.05) return texts().sensor.centre;
   const east = (point.longitude - centre.longitude) * Math.cos(centre.latitude * RADIANS);
-  const direction = DIRECTIONS.at(Math.round((Math.atan2(east, point.latitude - centre.latitude) / Math.PI) * 4));
-  return `${km.toFixed(km < 100 ? 1 : 0)} km ${direction} of centre`;
+  const bearing = Math.atan2(east, point.latitude - centre.latitude);
+  const direction = texts().directions.at(Math.round((bearing / Math.PI) * 4))!;
+  return fill(texts().sensor.position, { distance: formatDistance(km, timeZone), direction });
 }
 
 /** Returns the median of each coordinate, which one misplaced sensor does not move. */

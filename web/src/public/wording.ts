@@ -1,65 +1,63 @@
 // Puts the summary of an area into words that claim no more than the sensors show.
 
-import { capitalize, count, number } from "../lib/format";
-import type { IndexScale } from "../map/readings";
+import { capitalize } from "../lib/format";
 import type { Summary } from "./api";
+import { fill, plural, texts, type IndexTexts } from "./language";
 
 /** With fewer sensors than this, the page says that they are few. */
 const SENSORS_MIN = 5;
-const TRENDS = { improving: "improving", steady: "steady", worsening: "getting worse" };
-/** The categories of these indices, such as Low, do not describe the quality of the air. */
-const SUBJECTS: Record<string, string> = { uk: "air pollution", canada: "the health risk from the air" };
+/** Warnings at up to this share of the sensors, such as from a barbecue, do not hide the category of the area. */
+const ISOLATED_SHARE_MAX = 0.05;
 
-export const NO_SENSORS = "No public outdoor sensor with a known position has reported in the last 7 days.";
-
-export interface Circumstances {
-  isWide: boolean;
-  /** The time of the summary, if it is too old to describe the present. */
-  staleTime?: string;
+/**
+ * Returns a sentence such as `Air quality is good but getting worse.` A warning replaces the category and the trend.
+ * `staleTime` is the time of the summary, if it is too old to describe the present.
+ */
+export function describeAir(summary: Summary, index: IndexTexts, staleTime?: string): string {
+  const { subject, categories } = index;
+  const { warning } = summary;
+  if (warning) {
+    const category = categories[warning.category - 1]!.name;
+    if (staleTime) return fill(texts().warning.past, { category, time: staleTime });
+    const sentence = plural(texts().warning.area, warning.sensors, { category });
+    if (warning.sensors > ISOLATED_SHARE_MAX * summary.sensors) return sentence;
+    const area = describeAir({ ...summary, warning: null }, index);
+    return `${sentence} ${fill(texts().headline.elsewhere, { advice: area })}`;
+  }
+  if (summary.category === null) return texts().headline.unknown;
+  const { level } = categories[summary.category - 1]!;
+  const place = summary.sensors === 1 ? "single" : summary.is_wide ? "wide" : "area";
+  if (staleTime) return capitalize(fill(texts().past[place], { subject, level, time: staleTime }));
+  return capitalize(fill(texts().present[place], { subject, level, trend: describeTrend(summary) }));
 }
 
-/** Returns a sentence such as `Air quality is good but getting worse.` The summary must have a category. */
-export function describeAir(summary: Summary, scale: IndexScale, { isWide, staleTime }: Circumstances): string {
-  const { category, trend, sensors } = summary;
-  const subject = SUBJECTS[scale.name] ?? "air quality";
-  const level = scale.categories[category! - 1]!.name.toLowerCase().replace(/ risk$/, "");
-  const state = isWide ? `typically ${level}` : level;
-  const place = sensors === 1 ? "at one sensor, " : isWide ? "across this wide area, " : "";
-  if (staleTime) return `On ${staleTime}, ${place}${subject} was ${state}.`;
-
-  const isContrary = trend === "worsening" ? category === 1 : trend === "improving" && category! > 2;
-  const change = trend ? ` ${isContrary ? "but" : "and"} ${TRENDS[trend]}` : "";
-  // Without a comma, the trend would seem to continue "for sensitive groups".
-  const comma = trend && level.includes(" for ") ? "," : "";
-  return capitalize(`${place}${subject} is ${state}${comma}${change}.`);
+function describeTrend({ trend, category }: Summary): string {
+  if (trend === "worsening" && category === 1) return texts().trend.butWorsening;
+  if (trend === "improving" && category! > 2) return texts().trend.butImproving;
+  return trend ? texts().trend[trend] : "";
 }
 
 /** Says how many of the `total` sensors the summary rests on, how they are calibrated, and what they cannot tell. */
-export function describeBasis(summary: Summary, total: number, isWide: boolean): string {
-  const { sensors } = summary;
-  const isFew = sensors < SENSORS_MIN;
-  const method = sensors === 1 ? "Based on" : sensors === 2 ? "The higher of" : "The median of";
-  const others = total > sensors ? ` (${number(total - sensors)} more without a value)` : "";
-  const basis = `${method} ${isFew ? "only " : ""}${count(sensors, "sensor")}${others}. ${describeCalibration(summary)}`;
-  if (isWide) return `${basis} The sensors are far apart, so one figure says little about any one place.`;
-  return isFew ? `${basis} The air elsewhere may differ.` : basis;
+export function describeBasis(summary: Summary, total: number): string {
+  const { basis } = texts();
+  const count = summary.sensors;
+  const isFew = count < SENSORS_MIN;
+  const method = count === 1 ? basis.single : count === 2 ? basis.pair : isFew ? basis.few : basis.many;
+  const others = total > count ? fill(basis.others, { count: total - count }) : "";
+  const sentences = [fill(method, { count, others }), describeCalibration(summary)];
+  if (summary.is_wide) sentences.push(basis.wide);
+  else if (isFew) sentences.push(basis.elsewhere);
+  return sentences.join(" ");
 }
 
 function describeCalibration({ sensors, calibrated, corrected }: Summary): string {
+  const { calibration } = texts();
   // The values may come from reference monitors, or have been corrected before they arrived.
-  if (calibrated + corrected === 0) return "No calibration has been applied here.";
-  const subject = (part: number) =>
-    part < sensors ? number(part) : sensors === 1 ? "It" : sensors === 2 ? "Both" : "All";
-  const local = `${subject(calibrated)} ${calibrated === 1 ? "is" : "are"} calibrated against a reference monitor`;
-  const general = `${subject(corrected)} ${corrected === 1 ? "has" : "have"} a general correction`;
-  if (corrected === 0) return `${local}.`;
-  return calibrated === 0 ? `${general}, but no local calibration.` : `${local}, and ${general}.`;
-}
-
-/** Formats an instant as `Thu 14:05 PST`. */
-export function describeTime(ms: number, timeZone: string): string {
-  const clock = { hour: "2-digit", minute: "2-digit", hourCycle: "h23" } as const;
-  return new Date(ms)
-    .toLocaleString("en-US", { timeZone, weekday: "short", ...clock, timeZoneName: "short" })
-    .replace(",", "");
+  if (calibrated + corrected === 0) return calibration.none;
+  if (calibrated === sensors) return plural(calibration.allLocal, sensors);
+  if (corrected === sensors) return plural(calibration.allGeneral, sensors);
+  const sentences = [];
+  if (calibrated > 0) sentences.push(plural(calibration.local, calibrated));
+  if (corrected > 0) sentences.push(plural(calibration.general, corrected));
+  return sentences.join(" ");
 }

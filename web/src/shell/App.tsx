@@ -129,7 +129,9 @@ function SessionState() {
   const isDark = theme.value === "dark";
   return (
     <div class="session">
-      {streamError.value ? (
+      {needsSignIn.value ? (
+        <Badge tone="idle" label="Not signed in" />
+      ) : streamError.value ? (
         <Badge tone="bad" label="Disconnected" />
       ) : (
         <Badge tone={node ? "good" : "idle"} label={node ? `Live from ${node}` : "Connecting"} />

@@ -17,6 +17,7 @@ use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_transport::objects::ObjectRequest;
 use overlay_transport::principal::Principal;
+use serde_json::json;
 
 use super::basemap::TileOrigin;
 use super::cluster::{Frontend, Outcome};
@@ -33,11 +34,12 @@ type Decoder = GzDecoder<Cursor<Bytes>>;
 #[derive(Clone)]
 pub(super) struct FrameAncestors(pub String);
 
-pub(super) fn routes() -> [(&'static str, MethodRouter<Arc<HttpFrontend>>); 5] {
+pub(super) fn routes() -> [(&'static str, MethodRouter<Arc<HttpFrontend>>); 6] {
     [
         ("/api/v1/alerts", get(list_alerts)),
         ("/api/v1/alerts/{name}", post(change_alert).delete(change_alert)),
         ("/public/{name}", get(page)),
+        ("/api/v1/public", get(list_pages)),
         ("/api/v1/public/{name}", get(data)),
         ("/api/v1/public/{name}/hourly.csv", get(hourly_csv)),
     ]
@@ -88,6 +90,13 @@ async fn page(State(frontend): Frontend, mut request: Request) -> Response {
             .insert(header::REFERRER_POLICY, HeaderValue::from_static("strict-origin-when-cross-origin"));
     }
     response
+}
+
+/// Lists the table and the title of each page. The other settings include a secret.
+async fn list_pages(State(frontend): Frontend) -> Response {
+    let publications = frontend.public.publications();
+    let pages: Vec<_> = publications.iter().map(|page| json!({ "table": page.table, "title": page.title })).collect();
+    json_response(&pages)
 }
 
 async fn data(State(frontend): Frontend, uri: Uri, headers: HeaderMap) -> Outcome {

@@ -10,6 +10,11 @@ import { ActionDialog } from "../../ui/ActionDialog";
 import { Failure, Loading } from "../../ui/content";
 import { Button, Checkbox } from "../../ui/controls";
 
+const OPENSTREETMAP = {
+  tile_url: "https://tile.openstreetmap.org/{z}/{x}/{y}.png",
+  attribution: "© OpenStreetMap contributors",
+};
+
 interface StepProps {
   table: TableDescription;
   onChange: () => void;
@@ -82,8 +87,9 @@ function DeclareDialog({ table, onChange, onClose }: DialogProps) {
 function PublishDialog({ table, onChange, onClose }: DialogProps) {
   const [title, setTitle] = useState("Air quality");
   const [showsNames, setShowsNames] = useState(false);
+  const [showsStreets, setShowsStreets] = useState(false);
   async function publish() {
-    const body = JSON.stringify({ title, shows_names: showsNames });
+    const body = JSON.stringify({ title, shows_names: showsNames, map: showsStreets ? OPENSTREETMAP : null });
     await request("POST", `publish/${encodeURIComponent(table.name)}`, { body });
     onChange();
     return `Published ${table.name}.`;
@@ -95,6 +101,11 @@ function PublishDialog({ table, onChange, onClose }: DialogProps) {
         <input value={title} required onInput={(event) => setTitle(event.currentTarget.value)} />
       </label>
       <Checkbox label="Show the names of the sites" checked={showsNames} onChange={setShowsNames} />
+      <Checkbox
+        label="Show streets (OpenStreetMap then sees each visitor's IP address)"
+        checked={showsStreets}
+        onChange={setShowsStreets}
+      />
       <p class="hint">
         Anyone who can reach this node will see the pollutants and the US AQI of the outdoor sites, at positions on a{" "}
         {rules.grid_m} m grid. <code>overlay publish</code> has more options.
