@@ -9,7 +9,7 @@ use super::commands::Arguments;
 const COMMAND_GROUPS: [(&str, &[&str]); 6] = [
     ("Start", &["demo", "init", "up", "down", "node", "generate"]),
     ("Query", &["query", "get", "sql", "shell"]),
-    ("Data", &["import", "table", "backup", "restore"]),
+    ("Data", &["import", "job", "table", "backup", "restore"]),
     ("Sensors", &["device", "network", "site", "flag", "calibrate", "alert", "publish", "report"]),
     ("Operate", &["status", "console", "doctor", "inspect", "cluster"]),
     ("Experiment", &["bench", "fault"]),

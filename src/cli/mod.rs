@@ -92,6 +92,7 @@ fn run_command_line() -> ExitCode {
         Command::Network(command) | Command::Table(TableCommand::Network(command)) => {
             commands::run_network(common, command)
         }
+        Command::Job(command) => commands::job::run(common, command),
         Command::Alert(command) => commands::alert::run(common, command),
         Command::Sql(sql) => commands::query::run_sql(common, sql),
         Command::Shell(shell) => commands::shell::run(common, &shell),

@@ -1,6 +1,6 @@
-"""Runs `--preset airnow` against a local server that replays the samples, with delays, errors and truncated downloads."""
+"""Runs `--preset airnow` and its job against a local server that replays the samples, with delays, errors and truncated downloads."""
 
-import signal
+import json
 import threading
 import unittest
 import zlib
@@ -9,6 +9,7 @@ from datetime import UTC, datetime, timedelta
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
+from launcher import wait_until
 
 from . import required_directory
 from .support import TIMEOUT_S, Node
@@ -113,25 +114,32 @@ class Feed(unittest.TestCase):
         output = self.download(to="2024-04-11", code=3)
         for part in ["958 inserted", '"3g"', "another hour", "exceeds 16777216 bytes", "--from 2024-04-10T19 --to 2024-04-11T23"]:
             self.assertIn(part, output)
-        self.assertEqual([self.server.requests.count(path) for path in (large, *failing, untried)], [5, 5, 5, 0])
+        self.assertEqual([self.server.requests.count(path) for path in (large, *failing, untried)], [1, 5, 5, 0])
 
-    def test_follows_new_hours_and_the_revisions_of_48(self):
+    def test_a_job_imports_new_hours_and_the_revisions_of_48_in_its_area(self):
         old, revised, new = (datetime.now(UTC) - timedelta(hours=hours) for hours in (52, 48, 0))
-        paths = [self.publish("HourlyData", hour) for hour in (old, revised)]
-        with self.node.start(*self.command, "--from", old.strftime("%Y-%m-%dT%H"), "--follow", "--poll", "0.05") as process:
+        files = self.server.files
 
-            def wait_for(text):
-                self.assertTrue(any(text in line for _, line in zip(range(100), process.stdout)), text)
+        def publish(hour):
+            self.publish("HourlyAQObs", hour)
+            return self.publish("HourlyData", hour)
 
-            try:
-                wait_for("5,178 inserted")
-                wait_for("0 inserted, 0 updated, 0 unchanged")
-                self.publish("HourlyData", new)
-                wait_for("2,589 inserted")
-                for path in paths:
-                    self.server.files[path] = self.server.files[path].replace(OZONE, OZONE.replace(b"39", b"41"))
-                wait_for(" 1 updated")
-            finally:
-                process.send_signal(signal.SIGINT)
-                process.communicate(timeout=TIMEOUT_S)
-        self.assertEqual([value for value, *_ in self.ozone()], [39, 41, 39])
+        def job():
+            return json.loads(self.node.run("job", "list", "--json"))[0]
+
+        def wait_for(values):
+            wait_until(lambda: [value for value, *_ in self.ozone()] == values, 60)
+
+        publish(old)
+        path = publish(revised)
+        self.node.run("job", "add", "airnow", "airnow", "--area", "34.3,-119.8,34.5,-119.6", "--every", "1s", *self.command[-2:])
+        wait_until(lambda: "does not have" in job()["message"], 60)
+        self.assertEqual(job()["state"], "failing")
+        publish(new)
+        wait_for([39, 39])
+        wait_until(lambda: "0 inserted, 0 updated, 0 unchanged" in job()["message"])
+        files[path] = files[path].replace(OZONE, OZONE.replace(b"39", b"41"))
+        wait_for([41, 39])
+        files[path] = b"".join(line for line in files[path].splitlines(keepends=True) if OZONE[:-3] not in line)
+        wait_for([None, 39])
+        self.assertEqual(self.node.query("SELECT DISTINCT site_id FROM airnow").fetchall(), [("060830011",)])

@@ -124,7 +124,7 @@ fn only_programs_and_configured_directories_use_the_airnow_parser() {
 const NODE_LAYERS: &str = "partitions configured replicas write::queues write::batch write::locks write::expiry_clock \
     write::fence write::writer write::check_table_name write::permissions write::adoption write::workspace \
     write::supporting write::privacy write::transaction write::plan write::maintenance write::live write::entry write error \
-    members query services acme ports start";
+    members query feeds services acme ports start";
 
 /// Returns the position of a module or an item of the node in [`NODE_LAYERS`].
 fn node_layer(path: &str) -> Option<usize> {

@@ -108,7 +108,7 @@ class Objects(unittest.TestCase):
             [instance] = self.wait_for(name, "firing")["instances"]
             self.assertEqual(instance["labels"]["site_id"], "hill", name)
         # 80 µg/m³ lies between the breakpoints 55.5 (151) and 125.4 (200) of 2024.
-        self.assertEqual(alerts(self.cluster)["smoke"]["instances"][0]["values"], {"value": 80, "aqi": 168, "last_seen": None})
+        self.assertEqual(alerts(self.cluster)["smoke"]["instances"][0]["values"], {"value": 80, "aqi": 168, "warning_aqi": None, "last_seen": None})
         self.wait_for("calm", "ok")
         self.cluster.run("flag", "air", "--site", "hill", "--reason", "stuck")
         self.addCleanup(self.cluster.run, "flag", "air", "--site", "hill", "--remove")
@@ -171,6 +171,16 @@ class Objects(unittest.TestCase):
             self.cluster.run("alert", "add", "bad", *options, code=2, message=message)
         self.assertNotIn("bad", alerts(self.cluster))
 
+    def test_only_administrators_change_jobs_or_see_their_servers(self):
+        cluster = self.cluster
+        writer = cluster.token("importer", "write")
+        add = ["job", "add", "agency", Receiver(self.addCleanup).url, "--preset", "eea"]
+        cluster.run(*add)
+        self.addCleanup(cluster.run, "job", "remove", "agency")
+        for words in add, ["job", "remove", "agency"], ["table", "remove", "overlay_job_agency"]:
+            cluster.run(*words, code=2, message="may not", OVERLAY_TOKEN=writer)
+        self.assertNotIn("127.0.0.1", cluster.run("job", "list", "--json", OVERLAY_TOKEN=writer))
+
     def test_only_administrators_set_or_see_webhooks(self):
         cluster = self.cluster
         receiver = Receiver(self.addCleanup)
@@ -222,7 +232,9 @@ class Objects(unittest.TestCase):
                     if "openapi" not in path:
                         self.assertNotRegex(text, r"elm_street|hill|48\.7812|9\.1812|TEMP|SELECT|(?<!/assets/)readings\b(?! are)", path)
         static = {"/", "/api/v1/strategies", "/api/v1/air-rules", "/api/v1/openapi.json", "/api/v1/map", "/healthz", "/readyz", "/api/v1/health", "/ping", "/health"}
-        self.assertEqual(open_paths - static, {"/public/air", "/api/v1/public/air", "/api/v1/public/air/hourly.csv"})
+        self.assertEqual(open_paths - static, {"/public/air", "/api/v1/public", "/api/v1/public/air", "/api/v1/public/air/hourly.csv"})
+        pages = json.loads(cluster.http(self.address, "/api/v1/public")[1])
+        self.assertEqual({key for page in pages for key in page}, {"table", "title"})
 
         self.publish("--grid", "0", "--names")
         exact = {site["name"]: (site["latitude"], site["longitude"]) for site in self.public()["sites"]}

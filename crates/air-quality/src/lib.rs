@@ -9,12 +9,14 @@
 //! - [`reserved_names`] recognizes the names of views and supporting tables, which devices may not take.
 //! - [`operations`] declares, flags, edits sites, calibrates and reports, for the commands and the console alike.
 //! - [`monitoring`] has the statements and the wording of alerts and public pages.
+//! - [`feeds`] converts the responses of publishers' services.
 //! - `import_select` evaluates the statements of presets for the importer.
 //! - `range_query` translates the filters of a range query into a query on a table.
 //! - `wide` turns the parameters of a result into columns.
 
 #![cfg_attr(test, allow(clippy::disallowed_methods))]
 
+pub mod feeds;
 mod functions;
 mod import_select;
 pub mod model;

@@ -184,7 +184,7 @@ impl Client {
     pub async fn manage_objects<'a>(&'a self, request: &ObjectRequest) -> Result<Objects, Failure> {
         let change = new_change_id()?;
         match request {
-            ObjectRequest::List | ObjectRequest::Devices(DeviceRequest::List) => {
+            ObjectRequest::List | ObjectRequest::ListJobs | ObjectRequest::Devices(DeviceRequest::List) => {
                 self.call_leader(|node| node.tables().manage_objects(request, change)).await
             }
             _ => {

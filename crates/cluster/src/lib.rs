@@ -9,7 +9,7 @@
 //! - [`consensus`]: decides the order of changes by majority.
 //! - [`tables`]: the catalog of tables, replicated with version vectors.
 //! - [`tokens`]: the replicated table of access tokens.
-//! - [`alerts`], [`publications`] and [`devices`]: the other objects in the catalog.
+//! - [`alerts`], [`jobs`], [`publications`] and [`devices`]: the other objects in the catalog.
 //!
 //! # Example
 //!
@@ -33,6 +33,7 @@
 pub mod alerts;
 pub mod consensus;
 pub mod devices;
+pub mod jobs;
 pub mod liveness;
 pub mod publications;
 pub mod routing;

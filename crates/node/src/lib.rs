@@ -14,14 +14,16 @@
 //! 5. `error`: fatal errors.
 //! 6. [`members`]: joining and leaving.
 //! 7. [`query`]: planning, execution and result delivery.
-//! 8. [`services`] and [`monitor`]: the handlers for calls from clients, peers and the console.
-//! 9. [`acme`]: the certificate that browsers trust.
-//! 10. `ports`: the listening sockets.
-//! 11. `start`: assembles these components and spawns their tasks.
+//! 8. [`feeds`]: downloading the readings of publishers.
+//! 9. [`services`] and [`monitor`]: the handlers for calls from clients, peers and the console.
+//! 10. [`acme`]: the certificate that browsers trust.
+//! 11. `ports`: the listening sockets.
+//! 12. `start`: assembles these components and spawns their tasks.
 
 pub mod acme;
 mod configured;
 mod error;
+pub mod feeds;
 pub mod members;
 pub mod monitor;
 mod partitions;

@@ -75,6 +75,19 @@ pub struct DeviceReply {
     pub notes: Vec<String>,
 }
 
+impl DeviceReply {
+    /// Returns the table, the site and the kind of each instrument of the listed devices.
+    pub fn instruments(&self) -> Vec<[String; 3]> {
+        let mut all = Vec::new();
+        for device in &self.devices {
+            for site in device.instruments.iter().flat_map(|alike| &alike.sites) {
+                all.push([device.table.clone(), site.clone(), device.kind.clone()]);
+            }
+        }
+        all
+    }
+}
+
 /// A device, and what the nodes have received from it since they started.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeviceStatus {

@@ -2,6 +2,7 @@
 
 use futures::future::BoxFuture;
 use overlay_cluster::alerts::{AlertRule, Instance};
+use overlay_cluster::jobs::{JobSpec, Progress};
 use overlay_cluster::publications::Publication;
 use overlay_cluster::tables::ChangeId;
 use overlay_cluster::tokens::AccessRole;
@@ -23,7 +24,7 @@ pub trait ObjectService: Send + Sync + 'static {
     ) -> BoxFuture<'a, Result<Objects, Failure>>;
 }
 
-/// A request about alerts, publications, networks or devices. Adding an object replaces the one of the same name.
+/// A request about alerts, jobs, publications, networks or devices. Adding an object replaces the one of the same name.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ObjectRequest {
@@ -36,6 +37,9 @@ pub enum ObjectRequest {
     AddToNetwork { network: String, table: String },
     RemoveFromNetwork { network: String, table: String },
     Devices(DeviceRequest),
+    ListJobs,
+    AddJob(JobSpec),
+    RemoveJob { name: String },
 }
 
 /// The definition of an alert as a user gives it: `sql`, or `table` with one of the templates.
@@ -62,10 +66,12 @@ pub struct NewAlert {
     pub webhook: Option<String>,
 }
 
-/// All alerts and publications, ordered by name.
+/// All alerts, jobs and publications, ordered by name.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Objects {
     pub alerts: Vec<AlertStatus>,
+    #[serde(default)]
+    pub jobs: Vec<JobStatus>,
     pub publications: Vec<Publication>,
     /// Empty unless the request was about devices.
     #[serde(default)]
@@ -129,11 +135,39 @@ pub enum AlertState {
     Error,
 }
 
+/// A scheduled job, without its secrets.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JobStatus {
+    pub name: String,
+    /// Describes the work in a few words.
+    pub task: String,
+    /// The scheme, host and port of the job's URL.
+    pub server: Option<String>,
+    pub interval_s: u32,
+    pub state: JobState,
+    #[serde(flatten)]
+    pub progress: Progress,
+}
+
+/// The outcome of a job's last run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum JobState {
+    /// The first run has not ended.
+    Pending,
+    Ok,
+    Failing,
+}
+
 impl Objects {
-    /// Hides the origins of the webhooks, unless the caller is an administrator.
+    /// Hides the origins of the webhooks and the details of jobs, unless the caller is an administrator.
     pub fn restricted_for(mut self, caller: &Principal) -> Objects {
         if caller.role() < AccessRole::Admin {
             self.alerts.iter_mut().flat_map(|alert| &mut alert.rule.webhook).for_each(|url| *url = "(hidden)".into());
+            for job in &mut self.jobs {
+                job.server = None;
+                job.progress.message = "(shown to administrators)".into();
+            }
         }
         self
     }

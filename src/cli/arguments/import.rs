@@ -9,7 +9,6 @@ use overlay_core::Date;
 use overlay_core::table::Granularity;
 use overlay_import::{Format, ImportSpec, Options, PRESETS, PresetChoice, Stamp};
 
-use super::query::parse_seconds;
 use crate::cli::error::{CliError, Exit};
 
 /// The value of `--preset` that downloads AirNow's files.
@@ -38,18 +37,20 @@ pub struct FeedArgs {
     #[arg(long, value_name = "DATE", value_parser = |text: &str| parse_hour(text, 0), required_if_eq("preset", AIRNOW_FEED))]
     #[arg(conflicts_with_all = ["paths", "watch", "replace", "dry_run", "rejects"])]
     pub from: Option<i64>,
-    /// Last UTC day or hour, inclusive [default: now]
+    /// Last UTC day or hour, inclusive; `overlay job add` keeps importing [default: now]
     #[arg(long, value_name = "DATE", value_parser = |text: &str| parse_hour(text, 23), requires = "from")]
     pub to: Option<i64>,
-    /// Keep running, and import new hours and the revisions of the last 48
-    #[arg(long, requires = "from", conflicts_with = "to")]
-    pub follow: bool,
-    /// Pause between two checks of --follow
-    #[arg(long, value_name = "SECONDS", default_value_t = 600.0, value_parser = parse_seconds, requires = "follow")]
-    pub poll: f64,
     /// Directory that has AirNow's files below YYYY/YYYYMMDD/
-    #[arg(long, value_name = "URL", default_value = "https://files.airnowtech.org/airnow", requires = "from")]
+    #[arg(long, value_name = "URL", default_value = overlay_node::feeds::airnow::BASE_URL, requires = "from")]
     pub base_url: String,
+    /// Replaced by `overlay job add`
+    #[arg(long, alias = "poll", hide = true, num_args = 0..=1, default_missing_value = "true", value_parser = reject_follow)]
+    pub follow: Option<bool>,
+}
+
+/// Names the replacement of `--follow` and `--poll`, which earlier scripts may still pass.
+fn reject_follow(_: &str) -> Result<bool, &'static str> {
+    Err("--follow and --poll were replaced by `overlay job add NAME airnow --area S,W,N,E --table TABLE`")
 }
 
 #[derive(Debug, Args)]

@@ -18,6 +18,7 @@ pub(crate) mod get;
 pub(crate) mod host_cache;
 pub(crate) mod import;
 pub(crate) mod init;
+pub(crate) mod job;
 pub(crate) mod local;
 pub(crate) mod logs;
 pub(crate) mod manual;
@@ -90,6 +91,7 @@ const CALIBRATE_EXAMPLES: &str = "Examples:
   overlay calibrate air --site s7        # compare with the nearest monitor
   overlay calibrate air --site s7 --reference airnow:060670010 --from 2024-06-01 --humidity --apply
   overlay calibrate air --site s7 -o s7.html
+  overlay calibrate air --network --apply  # all sensors, daily
   overlay calibrate air                  # list the calibrations";
 
 const REPORT_EXAMPLES: &str = "Examples:
@@ -214,6 +216,9 @@ pub enum Command {
     /// Watch the data, and call a webhook when something is wrong
     #[command(subcommand)]
     Alert(alert::AlertCommand),
+    /// Repeat imports from AirNow, OpenAQ, Sensor.Community or a URL
+    #[command(subcommand)]
+    Job(job::JobCommand),
     /// Copy all tables to a directory or to S3
     ///
     /// Adds a snapshot of the current version of every table, while the cluster runs. Only partitions that the backup

@@ -54,6 +54,11 @@ pub fn run(global_args: &GlobalArgs, arguments: &StatusArgs) -> Result<Exit, Cli
         _ => print!("{}", render(&status, target.as_ref())),
     }
     let is_ready = not_ready_reason(&status).is_none();
+    if is_ready && arguments.format != Some(ListFormat::Json) {
+        for failure in runtime.block_on(super::job::failures(&client)) {
+            println!("{failure}");
+        }
+    }
     Ok(if is_ready { Exit::OK } else { Exit::FAILED })
 }
 

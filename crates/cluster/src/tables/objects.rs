@@ -1,4 +1,4 @@
-//! Stores alerts, publications, networks and the settings of devices in the catalog, which is replicated and backed up.
+//! Stores alerts, jobs, publications, networks and the settings of devices in the catalog, which is replicated and backed up.
 //!
 //! An object is an entry with a reserved name and a JSON document, and has no partitions or history. Queries do not see
 //! it. Only an administrator may list or edit it as an entry, because a webhook's address is a secret. A network is
@@ -14,6 +14,7 @@ use super::history::History;
 use super::writes::{Author, TableError};
 
 pub(crate) const ALERT_PREFIX: &str = "overlay_alert_";
+pub(crate) const JOB_PREFIX: &str = "overlay_job_";
 pub(crate) const PUBLICATION_PREFIX: &str = "overlay_public_";
 pub(crate) const NETWORK_PREFIX: &str = "overlay_network_";
 pub(crate) const SUBSCRIPTION_PREFIX: &str = "overlay_broker_";
@@ -29,9 +30,17 @@ pub trait Object: Serialize + DeserializeOwned {
 
 /// Returns whether the name of an entry is reserved for an object.
 pub fn is_object_name(name: &str) -> bool {
-    [ALERT_PREFIX, PUBLICATION_PREFIX, NETWORK_PREFIX, SUBSCRIPTION_PREFIX, MAPPING_PREFIX, INSTRUMENTS_PREFIX]
-        .iter()
-        .any(|prefix| name.starts_with(prefix))
+    [
+        ALERT_PREFIX,
+        JOB_PREFIX,
+        PUBLICATION_PREFIX,
+        NETWORK_PREFIX,
+        SUBSCRIPTION_PREFIX,
+        MAPPING_PREFIX,
+        INSTRUMENTS_PREFIX,
+    ]
+    .iter()
+    .any(|prefix| name.starts_with(prefix))
 }
 
 impl TableCatalog {

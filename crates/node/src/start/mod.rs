@@ -81,6 +81,7 @@ impl Node {
         queries::spawn_tasks(&mut tasks, &runner, limiter);
         tables.spawn_maintenance(&mut tasks);
         tasks.spawn(services.alerts.run().map(|never| match never {}));
+        tasks.spawn(services.jobs.run().map(|never| match never {}));
         tables.spawn_storage_tasks(&mut tasks, &runner.relay, new_queues, garbage);
         health.set_serving(true).await;
         let data_warning = data.as_ref().and_then(|data| data.source_warning());

@@ -28,6 +28,8 @@ use crate::services::client::ClientApi;
 use crate::services::objects::ObjectManager;
 use crate::services::objects::alerts::Alerts;
 use crate::services::objects::devices::DeviceManager;
+use crate::services::objects::feeds::FeedWriter;
+use crate::services::objects::jobs::Jobs;
 use crate::services::objects::public::PublicCache;
 use crate::services::operations::NetworkApi;
 use crate::services::peer::PeerApi;
@@ -46,6 +48,7 @@ pub struct Services {
     pub join_tokens: Arc<JoinTokens>,
     pub departures: Arc<DepartureManager>,
     pub alerts: Arc<Alerts>,
+    pub jobs: Arc<Jobs>,
     pub log: Arc<LogStreams>,
     pub operator: Arc<Operator>,
 }
@@ -116,9 +119,24 @@ impl Services {
             None => Some(format!("{}://{}/", if tls.is_some() { "https" } else { "http" }, node.address)),
         };
         let alerts = Arc::new(Alerts::new(Arc::clone(writer), Arc::clone(&leader_only) as _, web_root));
+        let jobs = Arc::new(Jobs {
+            writer: Arc::clone(writer),
+            // Only this service runs statements that write.
+            queries: Arc::clone(&any_node) as _,
+            feeds: FeedWriter {
+                writer: Arc::clone(writer),
+                queries: Arc::clone(&leader_only) as _,
+                importer: Arc::clone(&importer),
+                devices: Arc::clone(&devices),
+                refusals: Arc::clone(&foundation.refusals),
+            },
+            connector: Arc::clone(connector),
+            key: key.clone(),
+        });
         let objects = Arc::new(ObjectManager {
             writer: Arc::clone(writer),
             alerts: Arc::clone(&alerts),
+            jobs: Arc::clone(&jobs),
             devices: DeviceManager {
                 writer: Arc::clone(writer),
                 instruments,
@@ -163,7 +181,7 @@ impl Services {
             .merge(http_routes.clone());
         let routes = frontends.merge(mesh::routes(&runner.mesh));
         let endpoints = Endpoints { peers, clients, routes, importer, device_routes, devices };
-        Services { endpoints, http_routes, join_tokens, departures, alerts, log, operator }
+        Services { endpoints, http_routes, join_tokens, departures, alerts, jobs, log, operator }
     }
 }
 

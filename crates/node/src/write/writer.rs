@@ -179,7 +179,7 @@ pub fn check_table_name(name: &str) -> Result<(), String> {
     let reason = if !is_table_name(name) {
         "expected a lower-case letter followed by up to 62 characters from a-z, 0-9 and _"
     } else if is_object_name(name) {
-        "its prefix is reserved for alerts, public pages, networks and devices"
+        "its prefix is reserved for alerts, jobs, public pages, networks and devices"
     } else if policy::parse(&format!("SELECT count(*) FROM {name}"), &[]).is_err() {
         "it is a reserved SQL keyword"
     } else {

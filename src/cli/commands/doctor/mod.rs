@@ -29,7 +29,7 @@ use std::sync::Arc;
 use finding::{DoctorReport, Finding};
 use overlay_config::{Config, ConfigError};
 
-use super::faults;
+use super::{faults, job};
 use crate::cli::arguments::{DoctorArgs, GlobalArgs, OverrideArgs};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::memory::fit_local_limits;
@@ -107,6 +107,9 @@ fn run_checks(global_args: &GlobalArgs, report: &mut DoctorReport) -> Result<(),
         entries = runtime.block_on(tables::list(&client));
         table_findings = runtime.block_on(tables::check_sites(&client, &entries));
         table_findings.extend(runtime.block_on(tables::check_units(&client, &entries)));
+        for failure in runtime.block_on(job::failures(&client)) {
+            table_findings.push(Finding::warning(failure, format!("see `overlay{flag} job list` for its next run")));
+        }
     }
     let mut clock_findings = clocks::check_clocks(&probes);
     clock_findings.extend(tables::check_retention(&entries, &flag));

@@ -4,13 +4,12 @@
 //! - [`write`](mod@write) uploads the partitions of either, and prints the outcome.
 //! - [`points`] writes line protocol, which goes to several tables and is not atomic.
 //! - [`watch`] repeats the import whenever [`finished_files`] reports new files.
-//! - [`feed`] imports the files that [`download`] fetches from AirNow.
+//! - [`feed`] downloads and imports a range of hours from AirNow.
 //! - [`table_name`] derives a name from a path, and [`progress`] draws the progress bar.
 //!
 //! Invariant: the arguments, the table name and the connection to the Leader are checked before any input is read.
 
 mod directory;
-mod download;
 mod feed;
 pub(super) mod files;
 mod finished_files;

@@ -6,6 +6,7 @@
 //! - [`webhook`]: delivers their notifications.
 //! - [`devices`]: adds, lists and removes devices, and `device_settings` finds their addresses.
 //! - `instruments`: stores, lists and assigns the keys of devices.
+//! - [`jobs`]: runs scheduled jobs on the Leader, and [`feeds`] writes their downloads.
 //! - `networks`: adds tables to networks, and removes them.
 //! - [`public`]: computes and caches the data of public pages, on every node.
 //! - [`subscriptions`]: subscribes to MQTT brokers on the Leader.
@@ -13,7 +14,9 @@
 pub(crate) mod alerts;
 mod device_settings;
 pub(crate) mod devices;
+pub(crate) mod feeds;
 mod instruments;
+pub(crate) mod jobs;
 mod networks;
 pub(crate) mod public;
 pub(crate) mod subscriptions;
@@ -45,6 +48,7 @@ use url::Url;
 
 use self::alerts::Alerts;
 use self::devices::DeviceManager;
+use self::jobs::Jobs;
 use crate::write::entry::importer::leader_client;
 use crate::write::entry::objects::update_object;
 use crate::write::fence::Fence;
@@ -66,6 +70,7 @@ const ONE_CONDITION: &str = "an alert needs exactly one of sql, silent_s, aqi, s
 pub struct ObjectManager {
     pub writer: Arc<TableWriter>,
     pub alerts: Arc<Alerts>,
+    pub jobs: Arc<Jobs>,
     pub devices: DeviceManager,
     pub connector: SharedConnector,
     pub key: ClusterKey,
@@ -104,6 +109,11 @@ impl ObjectService for ObjectManager {
             let mut test = None;
             match request {
                 ObjectRequest::List => stale = node.membership.confirm_current(CONFIRMATION_TIMEOUT).await.err(),
+                ObjectRequest::ListJobs => {}
+                ObjectRequest::AddJob(spec) => fence.around(Box::pin(self.jobs.add(spec, change, caller))).await?,
+                ObjectRequest::RemoveJob { name } => {
+                    fence.around(Box::pin(self.jobs.remove(&name, change, caller))).await?
+                }
                 ObjectRequest::Devices(request) => {
                     devices = fence.around(Box::pin(self.devices.manage(request, caller))).await?
                 }
@@ -128,7 +138,9 @@ impl ObjectService for ObjectManager {
             let catalog = node.membership.catalog().current();
             let alerts = catalog.objects().into_iter().map(|alert| self.alerts.status(alert, stale.as_ref()));
             let publications = catalog.objects().into_iter().map(|page| Publication { salt: String::new(), ..page });
-            let objects = Objects { alerts: alerts.collect(), publications: publications.collect(), devices, test };
+            let jobs = catalog.objects().into_iter().map(jobs::status).collect();
+            let objects =
+                Objects { alerts: alerts.collect(), jobs, publications: publications.collect(), devices, test };
             Ok(objects.restricted_for(caller))
         })
     }

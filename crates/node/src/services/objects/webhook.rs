@@ -1,13 +1,13 @@
 //! Posts notifications as JSON. `docs/operate/alerts.md` describes the body.
 
-use std::error::Error;
 use std::time::Duration;
 
 use overlay_air_quality::monitoring::alert_text::{self, Purpose};
 use overlay_cluster::alerts::{AlertRule, Link, Notification};
-use reqwest::redirect::Policy;
 use reqwest::{Client, StatusCode};
 use serde_json::{Value, json};
+
+use crate::feeds::download::{client_builder, describe};
 
 /// The time limit of one request.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -20,9 +20,7 @@ pub(super) struct Webhook<'a> {
 
 impl Webhook<'_> {
     pub(super) fn new(url: &str) -> Webhook<'_> {
-        // Following a redirect would turn the request into a GET, which would succeed without the body.
-        let builder = Client::builder().timeout(TIMEOUT).redirect(Policy::none());
-        Webhook { url, client: builder.user_agent("overlay").build().map_err(describe) }
+        Webhook { url, client: client_builder(TIMEOUT).build().map_err(describe) }
     }
 
     /// Posts one notification, and describes the response.
@@ -85,11 +83,4 @@ fn status_name(purpose: Purpose, is_firing: bool) -> &'static str {
         Purpose::Change if is_firing => "firing",
         Purpose::Change => "resolved",
     }
-}
-
-/// Returns the innermost cause, such as `Connection refused`.
-fn describe(error: reqwest::Error) -> String {
-    let error = error.without_url();
-    let causes = std::iter::successors(Some(&error as &dyn Error), |error| (*error).source());
-    causes.last().map(ToString::to_string).unwrap_or_default()
 }
