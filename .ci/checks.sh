@@ -89,6 +89,8 @@ run_steps() {
     slow long-write-model with_release with OVERLAY_STEPS=5000 OVERLAY_KILLS=50 pytest tests/test_corrections.py
     slow long-summaries with_release with OVERLAY_STATEMENT_COUNT=5000 pytest tests/test_summaries.py -k generated
     slow health-networks with_release with NETWORKS=20 INTERVAL=120 pytest -s tests/test_health.py -k simulated
+    slow smoke-arrivals with_release with ARRIVALS=500 pytest tests/air_quality/test_smoke.py
+    slow network-calibration with_real_data with_release with WHOLE_YEAR=1 pytest -s tests/air_quality/test_network_calibration.py -k left_out
     slow privacy with SEQUENCES=200 pytest tests/operations/test_privacy.py -k sequence
     slow long-history with_release with OVERLAY_SECONDS=1800 OVERLAY_RESUME_S_MAX=6 pytest -s tests/test_history.py
     slow consensus-model cargo_tests 1 --release -p overlay-cluster three_leaders -- --ignored --nocapture

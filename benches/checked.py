@@ -9,6 +9,9 @@
 Sections:
 - views: `air_checked` and `air_daily` against the faster of two forms in which DuckDB computes them from the readings.
   The `exact` form has the same result. The `basic` form checks only completeness and the channels, and is not compared.
+  Only Overlay compares neighbours. It is timed with them, and its result is verified without them.
+- neighbours: those views with the verdicts of neighbours and a fit for each day, against the same node without both. Then one
+  site's history on a restarted node, which has no verdicts yet, with ample memory and with 512 MiB.
 - plain: aggregates of the readings against the faster of DuckDB and ClickHouse, without rollups.
 - small: both kinds with 512 MiB against ample memory, in a cgroup if one can be created. The node is restarted for each
   statement. The page cache is not dropped.
@@ -45,14 +48,14 @@ import duckdb
 import pyarrow.ipc
 
 from analyst import THREADS, are_equal
-from checked_workload import DAY_S, DECLARE, PLAIN, PRESENT, VIEWS, Network
+from checked_workload import DAY_S, DECLARE, PLAIN, PRESENT, RECENT, VIEWS, WITHOUT_NEIGHBOURS, Network
 from nodes import Cluster, spread, timed
 
 # Importing `nodes` has added `tests/` to the path.
 import influx
 from launcher import wait_until
 
-SECTIONS = ["views", "plain", "small", "history", "cost"]
+SECTIONS = ["views", "neighbours", "plain", "small", "history", "cost"]
 SMALL_MIB = 512
 MONTH_DAYS = 30
 REQUEST_LINES = 5000
@@ -241,6 +244,8 @@ class Benchmark:
             if "Overlay" in systems:
                 result = results.pop("Overlay")
                 self.ample[name] = times["Overlay"], result
+                if name in VIEWS:
+                    result = systems["Overlay"](self.network.statement(name, WITHOUT_NEIGHBOURS, 0, self.arguments.seed))
                 results.pop("DuckDB, basic", None)
                 for peer, expected in results.items():
                     self.check(f"{name}, {peer}", result, expected)
@@ -287,6 +292,35 @@ class Benchmark:
                 later[name] = print_times(name, [later_ms, ample[1:]], note)
         print_summary("First runs", first)
         print_summary("Later runs", later)
+
+    def run_neighbours(self):
+        names = self.select(VIEWS | RECENT)
+        speedups = {}
+        with self.data.node(self.network.days).live(self.network) as node:
+            baseline = {name: self.measure(name, {WITHOUT_NEIGHBOURS: node.table})[0][WITHOUT_NEIGHBOURS] for name in names}
+            try:
+                for sql in self.network.network_fits():
+                    node.run("sql", sql)
+                print_header("Neighbours", ["neighbours and fits", "neither"])
+                for name in names:
+                    times, _ = self.measure(name, {"Overlay": node.table})
+                    first_ms, *later_ms = times["Overlay"]
+                    speedups[name] = print_times(name, [later_ms, baseline[name][1:]], f"  first run {first_ms:.0f} ms")
+            finally:
+                node.run("sql", "DELETE FROM air_calibrations WHERE site_id IS NULL")
+        print_summary("Speedup", speedups)
+
+    def run_uncached_neighbours(self):
+        name = "one site's days since the start"
+        results = []
+        print_header("Neighbours after a restart", ["first run", "later runs"])
+        for memory in ["1TiB", f"{SMALL_MIB}MiB"]:
+            with self.data.node(self.network.days, OVERLAY_MEMORY=memory).live(self.network, settle=False) as node:
+                times, result = self.measure(name, {"Overlay": node.table})
+                first_ms, *later_ms = times["Overlay"]
+                print_row(memory, [f"{first_ms:.0f}", spread(later_ms)], f"  peak {node.resident('VmHWM') >> 20} MiB")
+                results.append(result["Overlay"])
+        self.check(f"{name}, with neighbours", *results)
 
     def run_history(self):
         nodes = {f"{days} days": self.data.node(days) for days in (self.arguments.history_days, MONTH_DAYS)}
@@ -392,6 +426,9 @@ def main():
             benchmark.run_ample(sections)
         if "small" in sections:
             benchmark.run_small()
+        if "neighbours" in sections:
+            benchmark.run_neighbours()
+            benchmark.run_uncached_neighbours()
         if "history" in sections:
             benchmark.run_history()
         if "cost" in sections:

@@ -90,6 +90,9 @@ PLAIN = {
 }
 #: The condition excludes nothing. It only makes each statement new.
 PRESENT = {view: (None, None, f"SELECT * FROM {view} WHERE site_id <> 'round {{number}}'") for view in ("air_current", "air_sites", "air_health")}
+RECENT = {"the last 27 hours": (None, None, "SELECT * FROM air_recent(hours => 27{neighbours}) WHERE site_id <> 'round {number}'")}
+#: The only system that does not read the default views. Its results equal those of DuckDB, which lacks that check.
+WITHOUT_NEIGHBOURS = "Overlay without neighbours"
 STANDARD = {
     "month": "date_trunc('month', time)",
     "epoch": "extract(epoch FROM time)",
@@ -160,9 +163,18 @@ class Network:
             f"INSERT INTO air_calibrations VALUES {', '.join(calibrations)}",
         ]
 
+    def network_fits(self):
+        """Returns statements that add a fit for all sensors on each day, as a calibration of the network does."""
+        days = range(self.start_s(self.days), self.end_s + DAY_S, DAY_S)
+        fits = [f"('PM2.5', {literal(day)}, {literal(day + DAY_S)}, 'linear', 2, {0.5 + day % 7 / 50}, 60, -0.3, 0.3)" for day in days]
+        added = ["raw_max", "error_low", "error_high"]
+        insert = f"INSERT INTO air_calibrations (parameter, from_utc, to_utc, model, intercept, slope, {', '.join(added)}) VALUES "
+        statements = [f"ALTER TABLE air_calibrations ADD COLUMN IF NOT EXISTS {column} FLOAT8" for column in added]
+        return statements + [insert + ", ".join(fits[first : first + 100]) for first in range(0, len(fits), 100)]
+
     def statement(self, name, system, number, seed):
         """Returns a statement for the round `number`. It covers whole local days, and ends a day earlier in each round."""
-        days, site_count, template = (VIEWS | PLAIN | PRESENT)[name]
+        days, site_count, template = (VIEWS | PLAIN | PRESENT | RECENT)[name]
         generator = random.Random(f"{seed} {name} {number}")
         sites = generator.sample(self.sites(), min(site_count or 0, self.sensors))
         offset_s = 19800 if self.india else -28800
@@ -177,9 +189,11 @@ class Network:
 
         # A dashboard's period is relative to now, so it cuts an hour at each end.
         cut_s = generator.randrange(DAY_S)
+        arguments = "(neighbours => false)" if system == WITHOUT_NEIGHBOURS else ""
         parts = STANDARD | {
-            "hours": f"air_checked WHERE parameter = 'PM2.5' AND {in_period('utc')}{of_sites('site_id')}",
-            "days": f"air_daily WHERE parameter = 'PM2.5' AND day >= {literal(from_s, '%F')} AND day < {literal(to_s, '%F')}{of_sites('site_id')}",
+            "neighbours": ", neighbours => false" if arguments else "",
+            "hours": f"air_checked{arguments} WHERE parameter = 'PM2.5' AND {in_period('utc')}{of_sites('site_id')}",
+            "days": f"air_daily{arguments} WHERE parameter = 'PM2.5' AND day >= {literal(from_s, '%F')} AND day < {literal(to_s, '%F')}{of_sites('site_id')}",
             "readings": f"air WHERE {in_period('time')}{of_sites('sensor')}",
             "panel": f"air WHERE time BETWEEN {literal(from_s + cut_s)} AND {literal(to_s + cut_s)}{of_sites('sensor')}",
         }
