@@ -60,3 +60,8 @@ def test_a_report_names_the_fault_instead_of_ranking_it(node, month, doubt):
     summary, excluded = report(node, month)
     assert "CS7" not in summary and "Hazardous" not in summary
     assert "may have been faulty" in summary and re.search(f"CS7 {doubt}", excluded)
+    if month == "2018-08":
+        peak = re.search(r"Highest: \d\d:00, with ([\d.]+)", (node.dir / "report.html").read_text(encoding="utf-8"))[1]
+        others = "FROM air_checked WHERE parameter = 'PM2.5' AND site_id <> 'CS7' AND local_time < '2018-09-01'"
+        means = node.query(f"SELECT avg(value) {others} GROUP BY extract(hour FROM local_time)").fetchall()
+        assert float(peak) == pytest.approx(max(means)[0], abs=0.05)

@@ -173,6 +173,8 @@ impl Report {
         let count = days.len();
         days.retain(|row| row.origin.unit == unit && row.statistic == statistic);
         let mut doubtful = doubts::withhold(&mut days, &hours, doubts, &adjustments.flags);
+        // A group spans the month, so its doubtful days cannot be taken out of it.
+        let trusted_hours = Vec::from_iter(hours.iter().filter(|group| !doubtful.contains_key(&group.origin.site_id)));
 
         let west_s = hours.iter().map(|group| group.offset_s).min().unwrap_or(0);
         let east_s = hours.iter().map(|group| group.offset_s).max().unwrap_or(0);
@@ -197,7 +199,7 @@ impl Report {
             is_wide: is_wide(&days),
             limits: limits.into_iter().map(|limit| Exceedance::new(limit, &area, &by_site)).collect(),
             sites: Vec::new(),
-            by_hour: std::array::from_fn(|hour| mean_at(&hours, hour)),
+            by_hour: std::array::from_fn(|hour| mean_at(&trusted_hours, hour)),
             by_weekday: std::array::from_fn(|index| {
                 mean(area.iter().filter(|day| weekday(day.date) == index).filter_map(|day| day.value))
             }),
@@ -397,7 +399,7 @@ fn site_days(days: &[DayRow]) -> SiteDays {
     by_site
 }
 
-fn mean_at(hours: &[HourGroup], hour_of_day: usize) -> Option<f64> {
+fn mean_at(hours: &[&HourGroup], hour_of_day: usize) -> Option<f64> {
     let mut usable = 0;
     let mut total = 0.0;
     for group in hours.iter().filter(|group| group.hour_of_day == hour_of_day) {

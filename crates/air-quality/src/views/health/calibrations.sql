@@ -37,7 +37,8 @@ tests AS (
   FROM pairs WHERE truth IS NOT NULL GROUP BY 1, 2, 3
 )
 SELECT site_id, site_name, parameter, make, first_utc, last_utc,
-  'In ' || hours::text || ' hours of the last {DAYS} days, ' || parameter || ' typically differed from ' || reference
+  'In ' || hours::text || ' hours of the last {DAYS} days, ' || parameter || ' typically differed from '
+    || CASE WHEN strpos(reference, ':') > 0 THEN reference ELSE 'the monitor nearby' END
     || ' by ' || round(error, 3)::text || ' with its calibration, and by ' || round(baseline_error, 3)::text
     || ' without.' AS reason
 FROM tests

@@ -351,6 +351,9 @@ fn patterns(report: &Report) -> Markup {
     let weekdays = WEEKDAYS.map(str::to_owned);
     html! {
         (pattern(report, "Mean of all sites by hour", "Hour (local standard time)", &hours, &report.by_hour))
+        @if report.sites.iter().any(|site| !site.doubtful_days.is_empty()) {
+            p class="note" { "Sensors with a doubtful day are left out of the pattern by hour." }
+        }
         (pattern(report, "Mean of the area by weekday", "Day of the week", &weekdays, &report.by_weekday))
         p class="note" { "A month has each weekday only four or five times, so one episode can shape these patterns." }
     }
