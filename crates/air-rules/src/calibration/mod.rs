@@ -10,6 +10,7 @@
 pub mod model;
 pub mod network;
 pub mod outliers;
+mod pair;
 pub mod report;
 pub mod statistics;
 pub mod targets;

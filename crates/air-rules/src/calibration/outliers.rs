@@ -3,7 +3,7 @@
 //! The test is the distance from the line of repeated medians (Siegel, 1982), which tolerates faults in almost half of
 //! the pairs. It is lenient, so that sound hours get the ordinary least squares of EPA's protocols.
 
-use super::statistics::Pair;
+use super::pair::Pair;
 
 /// The minimum number of pairs among which an outlier can be recognized.
 const PAIRS_MIN: usize = 6;

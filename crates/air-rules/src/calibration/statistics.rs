@@ -9,6 +9,7 @@ use serde::Serialize;
 
 use super::model::{Instrument, Line};
 use super::outliers;
+pub use super::pair::Pair;
 use crate::{DAY_S, HOUR_S};
 
 /// The R² between humidity and sensor above which a fit cannot tell their effects apart.
@@ -20,17 +21,6 @@ pub const SHIFT_HOURS_MAX: i64 = 14;
 
 /// Finite values by the start of their hour or day, in seconds since 1970.
 pub type Series = BTreeMap<i64, f64>;
-
-/// An hour in which both the sensor and the reference have a value, in the sensor's unit.
-#[derive(Debug, Clone, Copy, PartialEq, Serialize)]
-pub struct Pair {
-    /// The start in seconds since 1970.
-    pub utc_s: i64,
-    pub sensor: f64,
-    pub reference: f64,
-    /// The relative humidity in percent, if the model uses it.
-    pub humidity: Option<f64>,
-}
 
 /// The model reference = `intercept` + `slope` × sensor + `humidity_slope` × humidity.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize)]

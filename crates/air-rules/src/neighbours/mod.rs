@@ -4,14 +4,16 @@
 //! Invariant: a verdict depends only on its hour and the [`LOOK_BACK_S`] before it, at all sites. It does not depend on
 //! the order of the sites.
 
+mod hour;
 #[cfg(test)]
 mod tests;
 mod witnesses;
 
+pub use self::hour::{Hour, Level, Role};
+pub use self::witnesses::{NEIGHBOUR_KM, NEIGHBOURS_MAX, NEIGHBOURS_MIN};
 use self::witnesses::{Witness, Witnesses};
 use crate::HOUR_S;
 pub use crate::health::POLLUTANTS as PARAMETERS;
-use crate::site_status::SiteStatus;
 use crate::units::size_in_micrograms;
 
 /// The successive comparable hours that must be contradicted. A barbecue or a bonfire is over sooner.
@@ -22,13 +24,6 @@ const RUN_SPAN_S: i64 = 12 * HOUR_S;
 const HOLD_S: i64 = 3 * HOUR_S;
 /// The time before an hour on which its verdict depends.
 pub const LOOK_BACK_S: i64 = RUN_SPAN_S + HOLD_S;
-
-/// The greatest distance of a neighbour. Air is similar across a town, but not across a region.
-pub const NEIGHBOUR_KM: f32 = 15.0;
-/// The neighbours that can outvote a faulty one.
-pub const NEIGHBOURS_MIN: usize = 3;
-/// The number of nearest neighbours that count. Their quartiles tolerate a faulty one at each end.
-pub const NEIGHBOURS_MAX: usize = 8;
 
 /// The factors by which a value must exceed the second-highest neighbour, or fall below the second-lowest.
 const HIGH_FACTOR: f32 = 4.0;
@@ -41,38 +36,6 @@ const CHANNEL_NEAR_FACTOR: f32 = 1.5;
 const CHANNEL_FAR_FACTOR: f32 = 2.0;
 /// A dead or blocked channel reads up to this many µg/m³. It resembles clean neighbours while the other sees smoke.
 const DEAD_CHANNEL_MAX: f32 = 1.0;
-
-/// One hour of one parameter at one site.
-#[derive(Debug, Clone, Copy)]
-pub struct Hour {
-    /// The start in Unix seconds. Hours are compared if they start in the same hour of UTC.
-    pub start_s: i64,
-    /// Degrees north and east.
-    pub latitude: f32,
-    pub longitude: f32,
-    pub role: Role,
-    pub level: Level,
-}
-
-/// The part that a site takes in the comparison.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Role {
-    /// Is judged, and is a neighbour of others.
-    Sensor,
-    /// Is only a neighbour.
-    Agency,
-    /// Is only judged, so that no published value depends on it.
-    Private,
-}
-
-/// The mean of an hour before any calibration, as [`Scale::apply`] returns it.
-#[derive(Debug, Clone, Copy)]
-pub enum Level {
-    /// The hour has passed its own checks.
-    One(f32),
-    /// Channels A and B disagree.
-    Channels([f32; 2]),
-}
 
 /// The finding of the neighbours about an hour.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -95,18 +58,6 @@ pub fn judge(parameter: &str, sites: &[Vec<Hour>]) -> Vec<Vec<(i64, Verdict)>> {
     let Some(tolerance) = Tolerance::of(parameter) else { return vec![Vec::new(); sites.len()] };
     let comparison = Comparison { tolerance, witnesses: Witnesses::new(sites) };
     (0..).zip(sites).map(|(site, hours)| comparison.verdicts(site, hours)).collect()
-}
-
-impl Role {
-    /// Returns the role of a site, or `None` if it takes no part.
-    pub fn of(status: SiteStatus, is_agency: bool) -> Option<Role> {
-        match (status, is_agency) {
-            (SiteStatus::Outdoor, true) => Some(Role::Agency),
-            (SiteStatus::Outdoor, false) => Some(Role::Sensor),
-            (SiteStatus::Private, false) => Some(Role::Private),
-            _ => None,
-        }
-    }
 }
 
 impl Scale {

@@ -1,5 +1,6 @@
 use super::Verdict::{ChannelA, ChannelB, TooHigh, TooLow};
 use super::*;
+use crate::site_status::SiteStatus;
 
 /// Returns successive hours of a sensor that is `km` east of the date line, at 60° north.
 fn sensor(km: f32, values: &[f32]) -> Vec<Hour> {

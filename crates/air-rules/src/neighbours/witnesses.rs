@@ -6,9 +6,16 @@
 
 use std::collections::BTreeMap;
 
-use super::{Hour, Level, NEIGHBOUR_KM, NEIGHBOURS_MAX, Role};
+use super::hour::{Hour, Level, Role};
 use crate::area::DEGREE_KM;
 use crate::{DAY_S, HOUR_S};
+
+/// The greatest distance of a neighbour. Air is similar across a town, but not across a region.
+pub const NEIGHBOUR_KM: f32 = 15.0;
+/// The neighbours that can outvote a faulty one.
+pub const NEIGHBOURS_MIN: usize = 3;
+/// The number of nearest neighbours that count. Their quartiles tolerate a faulty one at each end.
+pub const NEIGHBOURS_MAX: usize = 8;
 
 /// The hour of a site that can be a neighbour.
 pub(super) struct Witness {
