@@ -103,8 +103,8 @@ def test_sensors_match_the_monitor_that_was_left_out(node, denver):
 
 def test_the_job_catches_up_and_later_hours_change_no_earlier_fit(node, denver):
     tables = {"air": read(denver / "sensors.csv", "sensor"), "monitors": read(denver / "monitors.csv", "site")}
-    # The first eight days end twelve days ago, so their fits have expired.
-    gap = min(utc for _, utc in tables["air"]) // DAY * DAY + 8 * DAY
+    # The first ten days end twelve days ago, so their fits have expired.
+    gap = min(utc for _, utc in tables["air"]) // DAY * DAY + 10 * DAY
     today = int(time.time()) // DAY * DAY
     shift = today - 12 * DAY - gap
     for table, hours in tables.items():
