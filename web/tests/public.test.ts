@@ -76,7 +76,7 @@ test("the page follows the browser's language, states errors, and remembers its 
   await select(page, "Sprache").selectOption("Español");
   await expect(region(page, "Sensor más cercano")).toContainText(/Park.*Buena/);
   await page.reload();
-  await expect(region(page, "Sensor más cercano")).toContainText("ubicación guardadaPark");
+  await expect(region(page, "Sensor más cercano")).toContainText(/ubicación guardadaHof.*Sin confirmar.*Park.*Buena/);
   await button(page, "Olvidar mi ubicación").click();
   expect(await page.evaluate(() => Object.keys(localStorage))).toEqual(["overlay.language"]);
 });
