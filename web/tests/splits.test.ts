@@ -1,14 +1,20 @@
 // Cuts links as the labs do, and checks that the console shows lost requests, retries and missing data.
 
-import type { Page } from "@playwright/test";
+import type { Page, Request } from "@playwright/test";
 import type { QueryDetail } from "../src/api/types";
 import { Cluster } from "./cluster";
 import { button, expect, region, seriousViolations, test } from "./fixtures";
 
 test("shows the timeout and the retry after a cut, and the missing data after a split", async ({ page }) => {
+  const pending = new Set<Request>();
+  page.on("request", (request) => /\/v1\/(query\?|tables)/.test(request.url()) && pending.add(request));
+  page.on("response", (response) => pending.delete(response.request()));
+  page.on("requestfailed", (request) => pending.delete(request));
   const run = async (cluster: Cluster) => {
     await page.goto(`${cluster.url}/#session=${cluster.token}`);
     await test.step("a request is lost", () => loseRequest(page, cluster));
+    // The console queries the time zone of the sites in the background, which the split would interrupt.
+    await expect.poll(() => pending.size).toBe(0);
     await test.step("the cluster is split", () => split(page, cluster));
     await page.close();
   };
