@@ -6,18 +6,16 @@
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, Float64Array, Int32Array, RecordBatch, StringArray, StructArray};
-use arrow::datatypes::{DataType, Field, FieldRef, Fields};
+use arrow::datatypes::{DataType, Field, Fields};
 use arrow::error::ArrowError;
 use datafusion::common::Result;
-use datafusion::logical_expr::function::{PartitionEvaluatorArgs, WindowUDFFieldArgs};
-use datafusion::logical_expr::{LimitEffect, PartitionEvaluator, Signature, Volatility, WindowUDF, WindowUDFImpl};
-use datafusion::physical_expr::PhysicalExpr;
+use datafusion::logical_expr::WindowUDF;
 use overlay_air_rules::warning::{SiteLevel, Warning, warnings};
 use overlay_core::air_index::AirIndex;
 use overlay_functions::{sql_err, sql_error};
 use serde::Deserialize;
 
-use super::records;
+use super::{records, window};
 
 const NAME: &str = "index_warning";
 /// The fields of [`Subject`] and [`SiteLevel`].
@@ -35,59 +33,24 @@ struct Subject {
 
 /// Returns the function, for registration in a session.
 pub fn function() -> Arc<WindowUDF> {
-    Arc::new(WindowUDF::from(IndexWarning { signature: Signature::any(ARGUMENTS.len(), Volatility::Immutable) }))
+    window::function(NAME, ARGUMENTS.len(), warning_fields(), evaluate)
 }
 
-#[derive(Debug, PartialEq, Eq, Hash)]
-struct IndexWarning {
-    signature: Signature,
-}
-
-impl WindowUDFImpl for IndexWarning {
-    fn name(&self) -> &str {
-        NAME
+fn evaluate(arguments: &[ArrayRef], rows: usize) -> Result<ArrayRef> {
+    if rows > SITES_MAX {
+        return sql_err!(
+            InvalidParameterValue,
+            "warnings are computed for at most {SITES_MAX} sites, not {rows}; select other columns, or divide the network"
+        );
     }
-
-    fn signature(&self) -> &Signature {
-        &self.signature
-    }
-
-    fn field(&self, args: WindowUDFFieldArgs) -> Result<FieldRef> {
-        Ok(Arc::new(Field::new_struct(args.name(), warning_fields(), true)))
-    }
-
-    fn partition_evaluator(&self, _: PartitionEvaluatorArgs) -> Result<Box<dyn PartitionEvaluator>> {
-        Ok(Box::new(Evaluator))
-    }
-
-    fn limit_effect(&self, _: &[Arc<dyn PhysicalExpr>]) -> LimitEffect {
-        LimitEffect::Unknown
-    }
-}
-
-#[derive(Debug)]
-struct Evaluator;
-
-impl PartitionEvaluator for Evaluator {
-    fn evaluate_all(&mut self, arguments: &[ArrayRef], rows: usize) -> Result<ArrayRef> {
-        if rows > SITES_MAX {
-            return sql_err!(
-                InvalidParameterValue,
-                "warnings are computed for at most {SITES_MAX} sites, not {rows}; select other columns, or divide the network"
-            );
-        }
-        let found = find_warnings(arguments).map_err(|error| {
-            sql_error!(
-                InvalidParameterValue,
-                "invalid arguments of {NAME} ({error}); select from TABLE_current instead"
-            )
-        })?;
-        let kinds: StringArray = found.iter().map(|warning| warning.map(|it| it.kind.name())).collect();
-        let values: Float64Array = found.iter().map(|warning| warning.map(|it| it.value)).collect();
-        let indices: Int32Array = found.iter().map(|warning| warning.map(|it| it.aqi)).collect();
-        let columns: Vec<ArrayRef> = vec![Arc::new(kinds), Arc::new(values), Arc::new(indices)];
-        Ok(Arc::new(StructArray::try_new(warning_fields(), columns, None)?))
-    }
+    let found = find_warnings(arguments).map_err(|error| {
+        sql_error!(InvalidParameterValue, "invalid arguments of {NAME} ({error}); select from TABLE_current instead")
+    })?;
+    let kinds: StringArray = found.iter().map(|warning| warning.map(|it| it.kind.name())).collect();
+    let values: Float64Array = found.iter().map(|warning| warning.map(|it| it.value)).collect();
+    let indices: Int32Array = found.iter().map(|warning| warning.map(|it| it.aqi)).collect();
+    let columns: Vec<ArrayRef> = vec![Arc::new(kinds), Arc::new(values), Arc::new(indices)];
+    Ok(Arc::new(StructArray::try_new(warning_fields(), columns, None)?))
 }
 
 fn find_warnings(arguments: &[ArrayRef]) -> Result<Vec<Option<Warning>>, ArrowError> {

@@ -11,6 +11,7 @@ pub mod records;
 pub mod scalar;
 pub mod site_problems;
 pub mod time_zones;
+mod window;
 
 use std::sync::{Arc, LazyLock};
 

@@ -7,18 +7,16 @@ use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, RecordBatch, StructArray, new_null_array};
 use arrow::compute::{concat, filter_record_batch, is_not_null};
-use arrow::datatypes::{DataType, Field, FieldRef, Fields, Schema};
+use arrow::datatypes::{DataType, Field, Fields, Schema};
 use arrow::error::ArrowError;
 use arrow::json::ReaderBuilder;
 use datafusion::common::Result;
-use datafusion::logical_expr::function::{PartitionEvaluatorArgs, WindowUDFFieldArgs};
-use datafusion::logical_expr::{LimitEffect, PartitionEvaluator, Signature, Volatility, WindowUDF, WindowUDFImpl};
-use datafusion::physical_expr::PhysicalExpr;
+use datafusion::logical_expr::WindowUDF;
 use overlay_air_rules::health::{ComparedDay, Day, Problem, Site};
 use overlay_functions::sql_error;
 use serde::de::DeserializeOwned;
 
-use super::records;
+use super::{records, window};
 
 const NAME: &str = "site_problems";
 
@@ -34,7 +32,7 @@ const COMPARED_DAY: &str = "age neighbours pm_blocks pm their_pm their_low their
 /// Returns the function, for registration in a session.
 pub fn function() -> Arc<WindowUDF> {
     let arguments = [SITE, DAY, COMPARED_DAY].into_iter().flat_map(str::split_whitespace).count();
-    Arc::new(WindowUDF::from(SiteProblems { signature: Signature::any(arguments, Volatility::Immutable) }))
+    window::function(NAME, arguments, problem_fields(), evaluate)
 }
 
 /// Returns SQL that calls the function with the columns of three relations.
@@ -46,47 +44,15 @@ pub fn call(sites: &str, days: &str, compared_days: &str) -> String {
     format!("{NAME}({})", arguments.join(", "))
 }
 
-#[derive(Debug, PartialEq, Eq, Hash)]
-struct SiteProblems {
-    signature: Signature,
-}
-
-impl WindowUDFImpl for SiteProblems {
-    fn name(&self) -> &str {
-        NAME
-    }
-
-    fn signature(&self) -> &Signature {
-        &self.signature
-    }
-
-    fn field(&self, args: WindowUDFFieldArgs) -> Result<FieldRef> {
-        Ok(Arc::new(Field::new_struct(args.name(), problem_fields(), true)))
-    }
-
-    fn partition_evaluator(&self, _: PartitionEvaluatorArgs) -> Result<Box<dyn PartitionEvaluator>> {
-        Ok(Box::new(Evaluator))
-    }
-
-    fn limit_effect(&self, _: &[Arc<dyn PhysicalExpr>]) -> LimitEffect {
-        LimitEffect::Unknown
-    }
-}
-
-#[derive(Debug)]
-struct Evaluator;
-
-impl PartitionEvaluator for Evaluator {
-    fn evaluate_all(&mut self, arguments: &[ArrayRef], rows: usize) -> Result<ArrayRef> {
-        let problems = find_problems(arguments).map_err(|error| {
-            sql_error!(InvalidParameterValue, "invalid arguments of {NAME} ({error}); select from TABLE_health instead")
-        })?;
-        let mut decoder = ReaderBuilder::new(Arc::new(Schema::new(problem_fields()))).build_decoder()?;
-        decoder.serialize(&problems)?;
-        let nulls = new_null_array(&DataType::Struct(problem_fields()), rows);
-        let Some(found) = decoder.flush()? else { return Ok(nulls) };
-        Ok(concat(&[&StructArray::from(found), &nulls])?.slice(0, rows))
-    }
+fn evaluate(arguments: &[ArrayRef], rows: usize) -> Result<ArrayRef> {
+    let problems = find_problems(arguments).map_err(|error| {
+        sql_error!(InvalidParameterValue, "invalid arguments of {NAME} ({error}); select from TABLE_health instead")
+    })?;
+    let mut decoder = ReaderBuilder::new(Arc::new(Schema::new(problem_fields()))).build_decoder()?;
+    decoder.serialize(&problems)?;
+    let nulls = new_null_array(&DataType::Struct(problem_fields()), rows);
+    let Some(found) = decoder.flush()? else { return Ok(nulls) };
+    Ok(concat(&[&StructArray::from(found), &nulls])?.slice(0, rows))
 }
 
 fn find_problems(arguments: &[ArrayRef]) -> Result<Vec<Problem>, ArrowError> {
