@@ -19,7 +19,9 @@ pytestmark = pytest.mark.step("declared")
 
 #: The lowest value of each index whose advice does not reassure.
 CAUTION = {"us": 101, "eu": 4, "uk": 7, "india": 101, "canada": 7}
-#: The least number of sensors in a town with each fault. Some faults can be noticed only beside neighbours.
+#: These faults can be noticed only beside two neighbours.
+HIDDEN_FAULTS = ["silent", "silent PM2.5", "blocked", "stuck", "out of range"]
+#: The least number of sensors in a town with each fault.
 FAULTS = {
     "none": 1,
     "flagged": 1,
@@ -30,12 +32,9 @@ FAULTS = {
     "too few hours": 1,
     "outage": 1,
     "spike": 1,
-    "silent": 3,
-    "silent PM2.5": 3,
-    "blocked": 3,
-    "stuck": 3,
-    "out of range": 3,
+    **{fault: 3 for fault in HIDDEN_FAULTS},
     "unconfirmed": 4,
+    **{f"isolated {fault}": 1 for fault in HIDDEN_FAULTS},
 }
 SEEDS = range(math.ceil(int(os.environ.get("ARRIVALS", "1")) / len(FAULTS)))
 HOUR = 3600
@@ -98,7 +97,7 @@ def load_towns(node, seed, has_smoke):
         arrival_s = rng.choice([600, rng.uniform(600, 1800), rng.uniform(600, 6 * HOUR)])
         for sensor in range(sensors_min + rng.randrange(2)):
             names.append(f"{fault} {sensor}")
-            for age, *values in readings(rng, "none" if sensor else fault, clean, smoke, arrival_s):
+            for age, *values in readings(rng, "none" if sensor else fault.removeprefix("isolated "), clean, smoke, arrival_s):
                 lines.append(",".join(map(str, [timestamp(now - age), names[-1], 35 + town / 2, -120 + sensor / 50, *values])))
     (node.dir / "air.csv").write_text("\n".join(lines) + "\n")
     node.run("import", "air.csv")
@@ -142,9 +141,11 @@ def test_nothing_reassures_ten_minutes_after_smoke_arrives(seed):
             assert published["summary"]["trend"] not in ("improving", "steady"), index
             warned = {site["name"] for site in published["sites"] if shown(site) is not None}
             assert healthy | {"blocked 0", "stuck 0", "unconfirmed 0"} <= warned, index
-            assert [site for site in published["sites"] if site["name"] in warned and shown(site) < caution] == [], index
+            for site in published["sites"]:
+                if site["name"] in warned and shown(site) < caution:
+                    assert site["name"].startswith("isolated") and site["name"] not in healthy and site["may_miss_smoke"], (index, site)
 
-            reassuring = f"parameter = 'PM2.5' AND NOT is_stale AND greatest(aqi, warning_aqi) < {caution}"
+            reassuring = f"parameter = 'PM2.5' AND NOT is_stale AND site_id NOT LIKE 'isolated % 0' AND greatest(aqi, warning_aqi) < {caution}"
             assert node.query(f"SELECT site_id FROM air_current(index => '{index}') WHERE {reassuring}").fetchall() == [], index
 
             instances = firing(node, index)
@@ -163,6 +164,7 @@ def test_no_fault_warns_in_clean_air(seed):
         [failed] = [site for site in published["sites"] if site["name"] == "unconfirmed 0"]
         assert (failed["status"], failed["aqi"]) == ("unconfirmed", None)
         assert failed["reading"] > 1500
+        assert not any(site["may_miss_smoke"] for site in published["sites"] if site["name"].startswith("unconfirmed"))
         assert firing(node, index) == []
 
 
@@ -176,6 +178,32 @@ def test_a_lone_sensor_that_fails_as_smoke_arrives_does_not_reassure():
         node.run("import", "air.csv")
         node.run(*f"{DECLARE} --value pm25 --value pm10".split())
         assert {site["name"]: shown(site) for site in page(node, "us")["sites"]} == {"clean": 28, "saturated": None, "stopped": None}
+
+
+def test_the_page_has_public_names_a_month_and_a_title_for_previews():
+    def get(path):
+        with urllib.request.urlopen(f"http://{node.state()}/{path}") as response:
+            return response.read().decode()
+
+    hour = int(time.time()) // HOUR * HOUR
+    rows = [f"{timestamp(hour - age * HOUR)},{site},48,11,{5 + age % 3}" for site in ("s1", "s2") for age in range(1, 40 * 24)]
+    with Node() as node:
+        (node.dir / "air.csv").write_text("\n".join(["time,sensor,lat,lon,pm25", *rows]) + "\n")
+        node.run("import", "air.csv")
+        node.run(*f"{DECLARE} --value pm25".split())
+        node.run("publish", "air", "--site-name", "s1=Library", "--site-name", "s2=Home", "--title", 'A & <b> "C"')
+        longest = "s2=" + "x" * (16_000 - len("s1Librarys2"))
+        node.run("publish", "air", "--site-name", longest)
+        assert "the limit is 16000" in node.call("publish", "air", "--site-name", longest + "x").stdout
+        node.run("publish", "air", "--site-name", "s2=")
+        published = json.loads(get("api/v1/public/air"))
+        ids = {site["name"]: site["id"] for site in published["sites"]}
+        assert set(ids) == {"Library", None}
+        assert published["summary"]["may_miss_smoke"]
+        for period, days in [("week", 7), ("month", 30)]:
+            [series] = json.loads(get(f"api/v1/public/air?site={ids['Library']}&period={period}"))["series"]
+            assert len(series["points"]) == pytest.approx(24 * days - 1, abs=1)
+        assert '"og:title" content="A &amp; &lt;b> &quot;C&quot;"' in get("public/air")
 
 
 def test_an_alert_has_hysteresis_and_a_lost_value_is_no_all_clear():

@@ -68,7 +68,7 @@ class Public(unittest.TestCase):
         bodies = {}
         for route in OPEN_ROUTES:
             names = ["town", "town_checked", "town_site_edits", "town@1"] if "{name}" in route else [""]
-            queries = ["", *(f"?site={site}" for site in ids)] if "/public/" in route else [""]
+            queries = ["", *(f"?site={site}" for site in ids), *(f"?period=month&site={site}" for site in ids)] if "/public/" in route else [""]
             for path in [route.replace("{name}", name) + query for name in names for query in queries]:
                 status, text = self.cluster.http(self.address, path)
                 if "openapi" not in path:
@@ -84,7 +84,8 @@ class Public(unittest.TestCase):
         page = json.loads(bodies[LIST])
         sites = {site["id"]: site for site in page["sites"]}
         self.assertCountEqual([site["name"] for site in sites.values()], expected)
-        self.assertCountEqual([path.split("=")[1] for path in bodies if path.startswith(f"{LIST}?")], sites)
+        for prefix in (f"{LIST}?site=", f"{LIST}?period=month&site="):
+            self.assertCountEqual([path.removeprefix(prefix) for path in bodies if path.startswith(prefix)], sites)
         self.assertEqual(page["time_zone"], "Europe/Berlin")
         indices = sorted(site["aqi"] for site in sites.values())
         summary = page["summary"]

@@ -28,6 +28,7 @@ async function serve(page: Page, air: "clean" | "smoke") {
   const json: Network = { ...structuredClone(published), sites: [{ ...farm, aqi: null, value: null }, park] };
   if (air === "smoke") {
     park.warning = { kind: "rising", parameter: "PM2.5", value: 150, category: 5 };
+    park.may_miss_smoke = false;
     json.summary.warning = { category: 5, sensors: 1, is_widespread: true };
   }
   await page.route("**/api/v1/public/air", (route) => route.fulfill({ json }));
@@ -65,6 +66,8 @@ test("the page follows the browser's language, states errors, and remembers its 
   await expect(region(page, "Park")).toContainText(/In 9 von 10 Fällen .* zwischen 2,5 und 9 µg\/m³/);
   await select(page, "Zeitraum").selectOption("Heute");
   await expect(region(page, "Park")).toContainText("18 Uhr");
+  await select(page, "Zeitraum").selectOption("Letzte 30 Tage");
+  await expect(page.locator(".marks span")).toHaveCount(5);
   expect(await page.evaluate(() => document.documentElement.scrollWidth)).toBe(360);
   await page.goBack();
   await expect(region(page, "Sensoren")).toBeVisible();
@@ -85,6 +88,7 @@ test("a warning replaces all reassurance, also under a translator and in a frame
   await serve(page, "clean");
   await page.goto(`${cluster.url}/public/air?lang=en#site=${published.sites[0]!.id}`);
   await expect(region(page, "Park")).toContainText("It is a good time");
+  for (const name of ["Summary", "Park"]) await expect(region(page, name)).toContainText("If you see or smell smoke");
   await page.evaluate(translate);
   await serve(page, "smoke");
   for (const name of ["Summary", "Park"]) {

@@ -7,7 +7,7 @@ import { describeAir, describeBasis } from "../src/public/wording";
 
 const TOWN: Summary = {
   ...{ aqi: 20, category: 1, trend: null, worst_category: 1, worst_sensors: 30, is_wide: false },
-  ...{ sensors: 30, calibrated: 0, corrected: 0, warning: null },
+  ...{ sensors: 30, calibrated: 0, corrected: 0, warning: null, may_miss_smoke: false },
 };
 
 function air(summary: Partial<Summary>, name = "us", staleTime?: string): string {

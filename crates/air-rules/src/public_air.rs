@@ -81,6 +81,8 @@ pub struct PublicAir {
     pub unrated: Vec<String>,
     /// The worst warning whose category is above `category`.
     pub warning: Option<Warning>,
+    /// Whether the advice reassures, although no neighbours would reveal that this sensor has failed.
+    pub may_miss_smoke: bool,
     /// The US AQI of the latest readings of `parameter`, for the trend.
     #[serde(skip)]
     pub latest_us_aqi: Option<i32>,
@@ -107,13 +109,20 @@ impl PublicAir {
         for parameter in warning::PARAMETERS {
             let levels = Vec::from_iter(sites.iter().map(|site| site.level(parameter)));
             for (air, warning) in all.iter_mut().zip(warnings(index, parameter, &levels)) {
-                let shown = air.warning.map(|it| it.category).or(air.category);
-                if warning.map(|it| it.category) > shown {
+                if warning.map(|it| it.category) > air.advised_category() {
                     air.warning = warning;
                 }
             }
         }
+        let levels = Vec::from_iter(sites.iter().map(|site| site.level(PM25)));
+        for (air, is_isolated) in all.iter_mut().zip(warning::isolated(&levels)) {
+            air.may_miss_smoke = is_isolated && air.advised_category().is_some_and(|it| is_reassuring(index, it));
+        }
         all
+    }
+
+    fn advised_category(&self) -> Option<i8> {
+        self.warning.map(|it| it.category).or(self.category)
     }
 
     /// Returns whether the site measures PM2.5, but has no index for it.

@@ -22,7 +22,8 @@ pub const LATEST_S: i64 = 330;
 const MUCH_WORSE_RATIO: f64 = 1.5;
 /// This ratio suffices if the index reassures and the level does not, unless it only sets working neighbours apart.
 const WORSE_RATIO: f64 = 1.1;
-/// The greatest number of neighbours, and their greatest distance.
+/// The least and the greatest number of neighbours, and their greatest distance.
+const NEIGHBOURS_MIN: usize = 2;
 const NEIGHBOURS_MAX: usize = 8;
 const NEIGHBOUR_KM_MAX: f64 = 15.0;
 
@@ -90,21 +91,17 @@ pub fn warnings(index: AirIndex, parameter: &str, sites: &[SiteLevel]) -> Vec<Op
         return vec![None; sites.len()];
     };
     let mut warnings = Vec::new();
-    let mut neighbours = Vec::new();
-    for (number, site) in sites.iter().enumerate() {
+    for site in sites {
         let latest = site.micrograms(site.latest);
-        let warning = latest.and_then(|level| site.warning(index, WarningKind::Rising, parameter, level));
-        if site.is_public
-            && let Some((position, micrograms)) = site.position().zip(latest)
-        {
-            neighbours.push(Neighbour { site: number, position, micrograms, is_rising: warning.is_some() });
-        }
-        warnings.push(warning);
+        warnings.push(latest.and_then(|level| site.warning(index, WarningKind::Rising, parameter, level)));
     }
+    let mut neighbours = neighbours(sites);
     if !neighbours.iter().any(|neighbour| is_polluted(parameter, neighbour.micrograms)) {
         return warnings;
     }
-    neighbours.sort_by(|a, b| a.position.0.total_cmp(&b.position.0));
+    for neighbour in &mut neighbours {
+        neighbour.is_rising = warnings[neighbour.site].is_some();
+    }
     for (number, site) in sites.iter().enumerate() {
         if warnings[number].is_none()
             && let Some(position) = site.position()
@@ -114,6 +111,19 @@ pub fn warnings(index: AirIndex, parameter: &str, sites: &[SiteLevel]) -> Vec<Op
         }
     }
     warnings
+}
+
+/// Returns for each of `sites` whether it has too few working neighbours to be warned by them.
+///
+/// A blocked sensor reads like clean air, so the readings of such a site cannot rule out smoke.
+pub(crate) fn isolated(sites: &[SiteLevel]) -> Vec<bool> {
+    let neighbours = neighbours(sites);
+    let mut isolated = Vec::new();
+    for (number, site) in sites.iter().enumerate() {
+        let last = site.position().and_then(|at| within_reach(number, at, &neighbours).nth(NEIGHBOURS_MIN - 1));
+        isolated.push(last.is_none());
+    }
+    isolated
 }
 
 /// Returns whether the advice of a category tells most people to carry on as usual.
@@ -146,18 +156,35 @@ pub(crate) fn is_polluted(parameter: &str, micrograms: f64) -> bool {
     hourly_index(AirIndex::Us, parameter, micrograms, Unit::MICROGRAMS) > Some(100)
 }
 
+/// Returns the sites that can warn others, sorted by latitude.
+fn neighbours(sites: &[SiteLevel]) -> Vec<Neighbour> {
+    let mut neighbours = Vec::new();
+    for (number, site) in sites.iter().enumerate() {
+        if site.is_public
+            && let Some((position, micrograms)) = site.position().zip(site.micrograms(site.latest))
+        {
+            neighbours.push(Neighbour { site: number, position, micrograms, is_rising: false });
+        }
+    }
+    neighbours.sort_by(|a, b| a.position.0.total_cmp(&b.position.0));
+    neighbours
+}
+
+/// Returns those of the [`neighbours`] within [`NEIGHBOUR_KM_MAX`] of a site, with their distances in kilometres.
+fn within_reach(site: usize, position: (f64, f64), all: &[Neighbour]) -> impl Iterator<Item = (f64, &Neighbour)> {
+    let degrees = NEIGHBOUR_KM_MAX / DEGREE_KM;
+    let first = all.partition_point(|other| other.position.0 < position.0 - degrees);
+    let end = all.partition_point(|other| other.position.0 <= position.0 + degrees);
+    all[first..end].iter().filter_map(move |other| {
+        let km = distance_km(position, other.position);
+        (other.site != site && km <= NEIGHBOUR_KM_MAX).then_some((km, other))
+    })
+}
+
 /// Returns the level that half of the nearest neighbours reach, and at least two, so that one failed sensor causes no
 /// warning. An only neighbour counts while it is rising. `neighbours` are sorted by latitude.
 fn level_around(site: usize, position: (f64, f64), neighbours: &[Neighbour]) -> Option<f64> {
-    let degrees = NEIGHBOUR_KM_MAX / DEGREE_KM;
-    let first = neighbours.partition_point(|other| other.position.0 < position.0 - degrees);
-    let mut near = Vec::new();
-    for other in neighbours[first..].iter().take_while(|other| other.position.0 <= position.0 + degrees) {
-        let km = distance_km(position, other.position);
-        if other.site != site && km <= NEIGHBOUR_KM_MAX {
-            near.push((km, other));
-        }
-    }
+    let mut near = Vec::from_iter(within_reach(site, position, neighbours));
     if let [(_, only)] = near[..] {
         return only.is_rising.then_some(only.micrograms);
     }
@@ -169,7 +196,7 @@ fn level_around(site: usize, position: (f64, f64), neighbours: &[Neighbour]) -> 
         near.truncate(NEIGHBOURS_MAX);
     }
     near.sort_by(|(_, a), (_, b)| b.micrograms.total_cmp(&a.micrograms));
-    let (_, deciding) = near.get(near.len().div_ceil(2).max(2) - 1)?;
+    let (_, deciding) = near.get(near.len().div_ceil(2).max(NEIGHBOURS_MIN) - 1)?;
     Some(deciding.micrograms)
 }
 
@@ -296,6 +323,18 @@ mod tests {
         let further = vec![SiteLevel { latitude: Some(0.1), ..steady(5.0) }; 20];
         assert_eq!(beside([further.clone(), vec![steady(90.0); 4]].concat()), Some(90.0));
         assert_eq!(beside([further, vec![steady(90.0); 3]].concat()), None);
+    }
+
+    #[test]
+    fn a_site_is_isolated_without_two_working_public_neighbours() {
+        for (third, expected) in [
+            (steady(5.0), [false; 3]),
+            (SiteLevel { latest: None, ..steady(5.0) }, [true, true, false]),
+            (SiteLevel { is_public: false, ..steady(5.0) }, [true, true, false]),
+            (SiteLevel { longitude: Some(0.136), ..steady(5.0) }, [true; 3]),
+        ] {
+            assert_eq!(isolated(&[steady(5.0), steady(5.0), third]), expected);
+        }
     }
 
     #[test]

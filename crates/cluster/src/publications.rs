@@ -1,5 +1,7 @@
 //! The settings of a table's public page, and the coarsening of positions.
 
+use std::collections::BTreeMap;
+
 use overlay_core::air_index::AirIndex;
 use serde::{Deserialize, Serialize};
 
@@ -26,6 +28,9 @@ pub struct Publication {
     pub grid_m: u32,
     /// Whether visitors see the names of the sites, or their IDs if they have none.
     pub shows_names: bool,
+    /// The names that visitors see regardless of `shows_names`, by the ID of the site.
+    #[serde(default)]
+    pub site_names: BTreeMap<String, String>,
     /// The index by which the sites are rated.
     #[serde(default)]
     pub index: AirIndex,
@@ -58,6 +63,7 @@ impl Publication {
             map: None,
             grid_m: 500,
             shows_names: false,
+            site_names: BTreeMap::new(),
             index: AirIndex::Us,
             embedders: Vec::new(),
             salt: String::new(),

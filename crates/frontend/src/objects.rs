@@ -30,11 +30,26 @@ pub trait PublicPages: Send + Sync + 'static {
     /// Returns the settings of all pages, ordered by table.
     fn publications(&self) -> Vec<Publication>;
 
-    /// Returns the current state of all sites, or the history of the site with the given public ID.
-    fn data<'a>(&'a self, table: &'a str, site: Option<&'a str>) -> BoxFuture<'a, Result<CachedBody, Failure>>;
+    /// Returns the current state of all sites.
+    fn sites<'a>(&'a self, table: &'a str) -> BoxFuture<'a, Result<CachedBody, Failure>>;
+
+    /// Returns the hourly values of the site with the given public ID.
+    fn history<'a>(
+        &'a self,
+        table: &'a str,
+        site: &'a str,
+        period: Period,
+    ) -> BoxFuture<'a, Result<CachedBody, Failure>>;
 
     /// Returns the hourly values of all sites in the last seven days, as CSV. Fails if any may be missing.
     fn hourly_csv<'a>(&'a self, table: &'a str) -> BoxFuture<'a, Result<CachedBody, Failure>>;
+}
+
+/// The length of a public history.
+#[derive(Debug, Clone, Copy)]
+pub enum Period {
+    Week,
+    Month,
 }
 
 /// A response body that is encoded once and sent often. Cheap to clone.

@@ -46,6 +46,9 @@ pub struct PublishArgs {
     /// Stop showing the names
     #[arg(long, requires = "table", conflicts_with_all = ["names", "remove"])]
     no_names: bool,
+    /// Show one site under a public name, even without --names; an empty name removes it; can be repeated
+    #[arg(long, value_name = "ID=NAME", requires = "table", conflicts_with = "remove", value_parser = parse_site_name)]
+    site_name: Vec<(String, String)>,
     /// The index that rates the sites: us, eu, uk, india or canada [default: us]
     #[arg(long, value_name = "NAME", requires = "table")]
     index: Option<AirIndex>,
@@ -67,6 +70,8 @@ impl PublishArgs {
         page.text = self.text.clone().or(page.text).filter(|text| !text.trim().is_empty());
         page.grid_m = self.grid.unwrap_or(page.grid_m);
         page.shows_names = self.names || (page.shows_names && !self.no_names);
+        page.site_names.extend(self.site_name.iter().cloned());
+        page.site_names.retain(|_, name| !name.is_empty());
         page.index = self.index.unwrap_or(page.index);
         if self.no_embed || !self.embed.is_empty() {
             page.embedders.clone_from(&self.embed);
@@ -81,6 +86,11 @@ impl PublishArgs {
         }
         page
     }
+}
+
+fn parse_site_name(text: &str) -> Result<(String, String), &'static str> {
+    let (id, name) = text.split_once('=').ok_or("write the ID of the site, = and the name, such as s1=Library")?;
+    Ok((id.to_owned(), name.trim().to_owned()))
 }
 
 /// Runs `overlay publish`.
@@ -110,7 +120,7 @@ pub fn run(global: &GlobalArgs, args: PublishArgs) -> Result<Exit, CliError> {
         console::warn_if_not_built("visitors see no map");
     }
     let has_own_map = target.as_ref().is_some_and(|target| target.config.map.is_some());
-    for Publication { table, title, text, map, grid_m, shows_names, index, embedders, .. } in pages {
+    for Publication { table, title, text, map, grid_m, shows_names, site_names, index, embedders, .. } in pages {
         println!("{root}public/{table}");
         match text {
             Some(text) => eprintln!("the title is {title:?}, and the text is {text:?}"),
@@ -124,6 +134,9 @@ pub fn run(global: &GlobalArgs, args: PublishArgs) -> Result<Exit, CliError> {
         eprintln!(
             "anyone can see the pollutants and the {label} of {table}, at {positions}, {names} names; {embedders} may embed it"
         );
+        for (id, name) in site_names {
+            eprintln!("the public name of {id} is {name:?}");
+        }
         match map.and_then(|map| tile_origin(&map.tile_url)) {
             Some(origin) => eprintln!(
                 "the street map comes from {origin}, which sees each visitor's IP address and the area in view; observe its terms of use"

@@ -67,6 +67,7 @@ export function Headline({ network, sensors }: { network: Network; sensors: Sens
       <p class="advice">
         {advise(scope, category)}{" "}
         {isLocalWarning && isHarmful(summary.category) && `${advise(headline.elsewhere, summary.category!)} `}
+        {summary.may_miss_smoke && !warning && `${texts().warning.isolated} `}
         <span class="note">
           {headline.source}{" "}
           <a href={network.scale.advice_url} target="_blank" rel="noreferrer">

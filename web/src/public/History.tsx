@@ -1,4 +1,4 @@
-// Shows today or the last week of one sensor.
+// Shows today, the last week or the last month of one sensor.
 //
 // The chart is plain SVG, because the console's chart library is larger than this page.
 
@@ -7,19 +7,47 @@ import { roundStep, sum } from "../lib/format";
 import { useRefreshed, useTicks } from "../lib/refresh";
 import { DAY_MS, fromWallClock, wallClock } from "../lib/time";
 import { unitSymbol, type Scale } from "../map/readings";
-import { loadHistory, now, timeZoneOf, type Network, type Series } from "./api";
+import { loadHistory, now, timeZoneOf, type Network, type Period, type Series } from "./api";
 import { fill, formatTime, locale, number, texts } from "./language";
 import { describeParameter } from "./sensors";
 
 const POLL_MS = 60_000;
 const HOUR_MS = 3_600_000;
 const WEEK_DAYS = 7;
+const MONTH_DAYS = 30;
+/** The days between the labels of a month. */
+const MARKED_DAYS = 6;
 /** The hours at which the chart of one day has a line and a label. */
 const MARKED_HOURS = [0, 6, 12, 18];
 
-export function History({ id, scale, network }: { id: string; scale: Scale; network: Network }) {
-  const { data, error } = useRefreshed(id, (signal) => loadHistory(id, signal), useTicks(POLL_MS));
+interface HistoryProps {
+  id: string;
+  scale: Scale;
+  network: Network;
+}
+
+export function History(props: HistoryProps) {
   const [dayCount, setDayCount] = useState(WEEK_DAYS);
+  const words = texts().history;
+  const period = dayCount > WEEK_DAYS ? "month" : "week";
+  return (
+    <>
+      <select
+        aria-label={words.period}
+        value={dayCount}
+        onChange={(event) => setDayCount(Number(event.currentTarget.value))}
+      >
+        <option value={1}>{words.today}</option>
+        <option value={WEEK_DAYS}>{words.week}</option>
+        <option value={MONTH_DAYS}>{words.month}</option>
+      </select>
+      <Charts key={period} {...props} period={period} dayCount={dayCount} />
+    </>
+  );
+}
+
+function Charts({ id, scale, network, period, dayCount }: HistoryProps & { period: Period; dayCount: number }) {
+  const { data, error } = useRefreshed(id, (signal) => loadHistory(id, period, signal), useTicks(POLL_MS));
   const words = texts().history;
   if (!data) return <p class="hint">{error ? words.failed : texts().page.loading}</p>;
   const hasAqi = ({ points }: Series) => Number(points.some(([, , aqi]) => aqi !== null));
@@ -30,18 +58,7 @@ export function History({ id, scale, network }: { id: string; scale: Scale; netw
   return (
     <>
       {(error || !data.is_complete) && <p class="hint">{words.incomplete}</p>}
-      {series.length === 0 ? (
-        <p class="hint">{words.empty}</p>
-      ) : (
-        <select
-          aria-label={words.period}
-          value={dayCount}
-          onChange={(event) => setDayCount(Number(event.currentTarget.value))}
-        >
-          <option value={1}>{words.today}</option>
-          <option value={WEEK_DAYS}>{words.week}</option>
-        </select>
-      )}
+      {series.length === 0 && <p class="hint">{words.empty}</p>}
       {series.map((series) => (
         <Chart key={`${series.parameter} ${series.unit}`} {...{ series, scale, network, dayCount }} />
       ))}
@@ -78,8 +95,7 @@ function Chart({ series, scale, network, dayCount }: ChartProps) {
     date_ms: dates[day]!,
     values: shown.filter(([ms]) => ms >= midnight && ms < midnights[day + 1]!).map(([, value]) => value),
   }));
-  const isDay = dayCount === 1;
-  const marks = isDay ? MARKED_HOURS.map((hour) => dates[0]! + hour * HOUR_MS) : dates.slice(0, dayCount);
+  const { marks, label } = axisOf(dates.slice(0, dayCount));
 
   // The colours of the index are too pale to show the shape by themselves.
   const outline = ([ms, value]: Hour, index: number) =>
@@ -125,9 +141,9 @@ function Chart({ series, scale, network, dayCount }: ChartProps) {
           ))}
           <path class="outline" d={shown.map(outline).join("")} />
         </svg>
-        <div class={isDay ? "note marks" : "note marks weekdays"} aria-hidden="true">
+        <div class={label.weekday ? "note marks weekdays" : "note marks"} aria-hidden="true">
           {marks.map((ms) => (
-            <span key={ms}>{formatWallClock(ms, isDay ? { hour: "numeric" } : { weekday: "short" })}</span>
+            <span key={ms}>{formatWallClock(ms, label)}</span>
           ))}
         </div>
       </div>
@@ -156,6 +172,15 @@ function Chart({ series, scale, network, dayCount }: ChartProps) {
       </details>
     </div>
   );
+}
+
+/** Returns the evenly spaced wall-clock times that have a line, and the format of their labels. */
+function axisOf(dates: number[]): { marks: number[]; label: Intl.DateTimeFormatOptions } {
+  if (dates.length === WEEK_DAYS) return { marks: dates, label: { weekday: "short" } };
+  if (dates.length === MONTH_DAYS) {
+    return { marks: dates.filter((_, day) => day % MARKED_DAYS === 0), label: { month: "short", day: "numeric" } };
+  }
+  return { marks: MARKED_HOURS.map((hour) => dates[0]! + hour * HOUR_MS), label: { hour: "numeric" } };
 }
 
 function formatWallClock(ms: number, parts: Intl.DateTimeFormatOptions): string {

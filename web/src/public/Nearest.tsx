@@ -62,6 +62,7 @@ export function Nearest({ network, sensors, onSelect }: NearestProps) {
     if (nearest.km > NEAR_KM_MAX) notes.push(words.far);
     else if (needsAdvice || sensors.sites[nearest.site]!.warning)
       notes.push(indexTexts(network.scale).categories[category]!.advice);
+    if (sensors.sites[nearest.site]!.may_miss_smoke && !summary.may_miss_smoke) notes.push(texts().warning.isolated);
     if (position.accuracy > ACCURACY_M_MAX) {
       notes.push(fill(words.inaccurate, { distance: formatDistance(position.accuracy / 1000, network.time_zone) }));
     }

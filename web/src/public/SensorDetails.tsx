@@ -1,4 +1,4 @@
-// Shows the present value of one sensor, the health advice for it, and its last week.
+// Shows the present value of one sensor, the health advice for it, and its history.
 
 import { X } from "lucide-preact";
 import { Swatch } from "../map/Legend";
@@ -53,6 +53,7 @@ export function SensorDetails({ network, sensors, site, onClose }: DetailsProps)
         </div>
         {status === "unconfirmed" && <p>{sensor.unconfirmed}</p>}
         {advice && <p>{advice}</p>}
+        {advice && air.may_miss_smoke && <p>{texts().warning.isolated}</p>}
         {warning && (
           <p class="notice warn">
             {fill(texts().warning.chart, { reading: describeReading(warning.parameter, warning.value, "µg/m³") })}

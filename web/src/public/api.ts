@@ -13,6 +13,8 @@ export interface PublicSite {
   /** `ok`, `extrapolated`, `silent`, or the reason why the site has no `aqi`. */
   status: string;
   is_calibrated: boolean;
+  /** Whether the advice reassures, although no neighbours would reveal that this sensor has failed. */
+  may_miss_smoke: boolean;
   /** The pollutants that the site measures, but that `aqi` does not include at present. */
   unrated: string[];
   aqi: number | null;
@@ -43,6 +45,7 @@ export interface Summary {
   worst_sensors: number;
   /** Whether the sites are too far apart to share their air. */
   is_wide: boolean;
+  may_miss_smoke: boolean;
   /** The sites whose warning is worse than `category`. They need not be rated. */
   warning: { category: number; sensors: number; is_widespread: boolean } | null;
 }
@@ -69,9 +72,11 @@ export interface Network {
 export interface Series {
   parameter: string;
   unit: string;
-  /** The checked hours of the last 7 days. An hour that has failed a check has no value. */
+  /** The checked hours of the period. An hour that has failed a check has no value. */
   points: [start_ms: number, value: number | null, aqi: number | null][];
 }
+
+export type Period = "week" | "month";
 
 export interface SiteHistory {
   is_complete: boolean;
@@ -100,8 +105,8 @@ export function loadNetwork(signal: AbortSignal): Promise<Network> {
   return get("", signal);
 }
 
-export function loadHistory(id: string, signal: AbortSignal): Promise<SiteHistory> {
-  return get(`?site=${encodeURIComponent(id)}`, signal);
+export function loadHistory(id: string, period: Period, signal: AbortSignal): Promise<SiteHistory> {
+  return get(`?site=${encodeURIComponent(id)}&period=${period}`, signal);
 }
 
 async function get<T>(query: string, signal: AbortSignal): Promise<T> {

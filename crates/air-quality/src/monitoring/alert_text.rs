@@ -56,6 +56,9 @@ pub fn message(rule: &AlertRule, notification: &Notification, purpose: Purpose) 
         && let Some(worst) = started.iter().find_map(|instance| advised_category(index, &instance.row))
     {
         footer = format!("\n{}: {} (Source: {})", worst.name, worst.advice, index.scale().advice_source);
+    } else if matches!(rule.template, Some(Template::Aqi { .. })) && ended.iter().any(Instance::is_row) {
+        // A sensor that becomes blocked during smoke ends its instance as clean air does.
+        footer = "\nA faulty sensor can miss smoke. If you still see or smell it, keep taking care.".to_owned();
     }
     if let Some(Link::Console(url) | Link::Public(url)) = &notification.link {
         footer = format!("{footer}\n{url}");
@@ -534,6 +537,13 @@ Unhealthy: ";
         assert_eq!((public.matches("A private site").count(), public.contains("Millers")), (2, false));
         notification.link = Some(Link::Console("https://example.org/#/alerts".to_owned()));
         assert_eq!(message(&rule(SMOKE), &notification, Purpose::Change).matches("The Millers").count(), 2);
+    }
+
+    #[test]
+    fn an_all_clear_says_that_a_sensor_can_miss_smoke() {
+        let all_clear = notification(vec![ended(smoky("Farm", 20, 3.6))], 0);
+        assert!(message(&rule(SMOKE), &all_clear, Purpose::Change).contains("can miss smoke"));
+        assert!(!message(&rule(None), &all_clear, Purpose::Change).contains("can miss smoke"));
     }
 
     #[test]

@@ -264,17 +264,17 @@ pub fn public_sites(table: &str, index: AirIndex) -> String {
     )
 }
 
-/// Selects the usable hours of the last week in which a site was outdoors, in no order. The site may be private now.
+/// Selects the usable hours of the last `days` in which a site was outdoors, in no order. The site may be private now.
 ///
 /// The columns are `site_id`, `parameter`, `unit`, `time` in Unix milliseconds, `value`, its `aqi` by `index` and its
 /// `us_aqi`, `value_low`, `value_high`, `calibration`, `is_agency`, and the exact `latitude` and `longitude`.
-pub fn public_hours(table: &str, index: AirIndex) -> String {
+pub fn public_hours(table: &str, index: AirIndex, days: u32) -> String {
     format!(
         "SELECT site_id, parameter, unit, to_unixtime(utc) * 1000 AS time, round(value, 3) AS value,
             hourly_index({name}, parameter, value, unit) AS aqi, hourly_index('us', parameter, value, unit) AS us_aqi,
             round(value_low, 3) AS value_low, round(value_high, 3) AS value_high, calibration, is_agency, latitude, longitude
         FROM {checked}
-        WHERE {is_pollutant} AND utc BETWEEN now() - INTERVAL '{HISTORY_HOURS} hours' AND now()
+        WHERE {is_pollutant} AND utc BETWEEN now() - INTERVAL '{days} days' AND now()
             AND value IS NOT NULL AND {is_public_hour}",
         is_public_hour = has_status("site_status", SiteStatus::is_public),
         name = literal(index.scale().name),

@@ -24,7 +24,7 @@ pub(super) async fn serve(State(frontend): State<Arc<HttpFrontend>>, request: Re
 }
 
 /// Responds with the file at the path of `request`.
-pub(super) fn file(files: ConsoleFiles, request: &Request) -> Response {
+fn file(files: ConsoleFiles, request: &Request) -> Response {
     let path = request.uri().path();
     let Some(&(_, gzip)) = files.iter().find(|(name, _)| *name == path) else {
         return StatusCode::NOT_FOUND.into_response();
@@ -45,6 +45,16 @@ pub(super) fn file(files: ConsoleFiles, request: &Request) -> Response {
     }
     let content = DECOMPRESSED.lock().entry(path.to_owned()).or_insert_with(|| decompress(gzip)).clone();
     (headers, content).into_response()
+}
+
+/// Responds with the public page. Its title is in the markup, because previews of links do not run scripts.
+pub(super) fn public_page(files: ConsoleFiles, title: &str) -> Response {
+    let Some(&(_, gzip)) = files.iter().find(|(name, _)| *name == "/public") else {
+        return StatusCode::NOT_FOUND.into_response();
+    };
+    let escaped = title.replace('&', "&amp;").replace('<', "&lt;").replace('"', "&quot;");
+    let page = String::from_utf8_lossy(&decompress(gzip)).replace("{title}", &escaped);
+    ([(header::CONTENT_TYPE, media_type(None)), (header::CACHE_CONTROL, "no-cache")], page).into_response()
 }
 
 fn media_type(extension: Option<&str>) -> &'static str {

@@ -23,7 +23,7 @@ use super::basemap::TileOrigin;
 use super::cluster::{Frontend, Outcome};
 use super::compression::accepts_gzip;
 use super::{HttpFrontend, console, json_response, last_segment, read_body};
-use crate::objects::{CachedBody, not_published};
+use crate::objects::{CachedBody, Period, not_published};
 
 /// The bytes that are decompressed at a time for a client that does not accept gzip.
 const PIECE_BYTES: u64 = 64 << 10;
@@ -73,12 +73,11 @@ async fn forward(frontend: &HttpFrontend, head: Parts, request: ObjectRequest) -
     Ok(json_response(&objects.restricted_for(Principal::of(&head.extensions)).alerts))
 }
 
-async fn page(State(frontend): Frontend, mut request: Request) -> Response {
+async fn page(State(frontend): Frontend, request: Request) -> Response {
     let Some(publication) = frontend.public.publication(last_segment(request.uri())) else {
         return (StatusCode::NOT_FOUND, not_published().message + "\n").into_response();
     };
-    *request.uri_mut() = Uri::from_static("/public");
-    let mut response = console::file(frontend.console, &request);
+    let mut response = console::public_page(frontend.console, &publication.title);
     if !publication.embedders.is_empty() {
         response.extensions_mut().insert(FrameAncestors(publication.embedders.join(" ")));
     }
@@ -100,8 +99,23 @@ async fn list_pages(State(frontend): Frontend) -> Response {
 }
 
 async fn data(State(frontend): Frontend, uri: Uri, headers: HeaderMap) -> Outcome {
-    let site = uri.query().unwrap_or_default().split('&').find_map(|pair| pair.strip_prefix("site="));
-    let body = frontend.public.data(last_segment(&uri), site).await?;
+    let mut site = None;
+    let mut period = Period::Week;
+    for pair in uri.query().unwrap_or_default().split('&') {
+        match pair.split_once('=') {
+            Some(("site", id)) => site = Some(id),
+            Some(("period", "week")) => period = Period::Week,
+            Some(("period", "month")) => period = Period::Month,
+            Some(("period", other)) => {
+                Err(Failure::new(Reason::InvalidQuery, format!("period must be week or month, not {other:?}")))?;
+            }
+            _ => {}
+        }
+    }
+    let body = match site {
+        Some(site) => frontend.public.history(last_segment(&uri), site, period).await?,
+        None => frontend.public.sites(last_segment(&uri)).await?,
+    };
     Ok(cached_response(body, "application/json", &headers))
 }
 

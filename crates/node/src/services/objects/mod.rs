@@ -61,6 +61,8 @@ const NAME_BYTES_MAX: usize = 48;
 const SQL_BYTES_MAX: usize = 8 << 10;
 /// The maximum length of a webhook's URL, of each text of a page, and of its origins together.
 const TEXT_BYTES_MAX: usize = 2000;
+/// The maximum length of all public names of a page, with the IDs of their sites.
+const SITE_NAMES_BYTES_MAX: usize = 16_000;
 const INTERVAL_S: RangeInclusive<u32> = 1..=86_400;
 pub(super) const INTERVAL_S_DEFAULT: u32 = 60;
 pub(super) const STALE_AFTER_S_DEFAULT: u32 = 3600;
@@ -262,6 +264,8 @@ impl ObjectManager {
             self.with_views(Some(table))?;
             check_length("the title", &new.title, TEXT_BYTES_MAX)?;
             check_length("the text", new.text.as_deref().unwrap_or_default(), TEXT_BYTES_MAX)?;
+            let names = String::from_iter(new.site_names.iter().flat_map(|(id, name)| [id.as_str(), name]));
+            check_length("the list of public names", &names, SITE_NAMES_BYTES_MAX)?;
             if let Some(map) = &new.map {
                 check_street_map(map)?;
             }

@@ -1,6 +1,6 @@
 //! Computes and caches the data of public pages.
 //!
-//! A page has two statements: one for the present state of its sites, and one for a week of their hours. The number of
+//! A page has two statements: one for the present state of its sites, and one for their recent hours. The number of
 //! visitors does not affect how often they run. The list of sites decides what is published, so hours are served only
 //! for the sites in it.
 //!
@@ -30,7 +30,7 @@ use overlay_core::api::table_scope::TableScope;
 use overlay_core::network::Network;
 use overlay_core::{TableSchema, supporting};
 use overlay_frontend::json_rows;
-use overlay_frontend::objects::{CachedBody, PublicPages, not_published};
+use overlay_frontend::objects::{CachedBody, Period, PublicPages, not_published};
 use overlay_membership::context::NodeContext;
 use overlay_transport::services::ClientService;
 use parking_lot::Mutex;
@@ -73,7 +73,9 @@ struct Page {
     node: Arc<NodeContext>,
     queries: Arc<dyn ClientService>,
     list: Arc<Slot<SiteList>>,
-    hours: Arc<Slot<Hours>>,
+    week: Arc<Slot<Hours>>,
+    /// Computed only if a visitor asks for a month.
+    month: Arc<Slot<Hours>>,
     csv: Arc<Slot<CachedBody>>,
 }
 
@@ -93,13 +95,21 @@ impl PublicPages for PublicCache {
         publications
     }
 
-    fn data<'a>(&'a self, table: &'a str, site: Option<&'a str>) -> BoxFuture<'a, Result<CachedBody, Failure>> {
+    fn sites<'a>(&'a self, table: &'a str) -> BoxFuture<'a, Result<CachedBody, Failure>> {
+        Box::pin(async move { Ok(self.page(table)?.list().await?.body.clone()) })
+    }
+
+    fn history<'a>(
+        &'a self,
+        table: &'a str,
+        site: &'a str,
+        period: Period,
+    ) -> BoxFuture<'a, Result<CachedBody, Failure>> {
         Box::pin(async move {
             let page = self.page(table)?;
             let list = page.list().await?;
-            let Some(site) = site else { return Ok(list.body.clone()) };
             let id = list.find(site).ok_or_else(not_published)?.site_id.clone();
-            let hours = page.hours().await?;
+            let hours = page.hours(period).await?;
             let body = &hours.of(&id).body;
             if let Some(encoded) = body.get() {
                 return Ok(encoded.clone());
@@ -150,7 +160,8 @@ impl PublicCache {
             node: Arc::clone(&self.node),
             queries: Arc::clone(&self.queries),
             list: Slot::new(LIST_GRACE),
-            hours: Slot::new(HOURS_GRACE),
+            week: Slot::new(HOURS_GRACE),
+            month: Slot::new(HOURS_GRACE),
             csv: Slot::new(Duration::ZERO),
         });
         pages.insert(table.to_owned(), Arc::clone(&page));
@@ -165,15 +176,19 @@ impl Page {
         self.list.get(self.version(), move || page.compute_list().boxed()).await
     }
 
-    async fn hours(self: &Arc<Self>) -> Result<Arc<Hours>, Failure> {
+    async fn hours(self: &Arc<Self>, period: Period) -> Result<Arc<Hours>, Failure> {
         let page = Arc::clone(self);
-        self.hours.get(self.version(), move || page.compute_hours().boxed()).await
+        let (slot, days) = match period {
+            Period::Week => (&self.week, 7),
+            Period::Month => (&self.month, 30),
+        };
+        slot.get(self.version(), move || page.compute_hours(days).boxed()).await
     }
 
     /// Returns the list and the hours, or fails if either may lack something, which a CSV file could not state.
     async fn complete_data(self: &Arc<Self>) -> Result<(Arc<SiteList>, Arc<Hours>), Failure> {
         let list = self.list().await?;
-        let hours = self.hours().await?;
+        let hours = self.hours(Period::Week).await?;
         if list.is_complete && hours.is_complete { Ok((list, hours)) } else { Err(unavailable()) }
     }
 
@@ -212,7 +227,7 @@ impl Page {
 
     async fn compute_list(self: Arc<Self>) -> Result<(SiteList, Duration), Failure> {
         // This also keeps the hours fresh, so that no visitor waits for a history. The list is useful without them.
-        let hours = self.hours().await.ok();
+        let hours = self.hours(Period::Week).await.ok();
         let started = Instant::now();
         let sql = monitoring::public_sites(&self.settings.table, self.settings.index);
         let spec = self.query(sql, SITES_MAX * monitoring::pollutants(self.settings.index).len() + 1)?;
@@ -229,9 +244,9 @@ impl Page {
         Ok((list, lifetime))
     }
 
-    async fn compute_hours(self: Arc<Self>) -> Result<(Hours, Duration), Failure> {
+    async fn compute_hours(self: Arc<Self>, days: u32) -> Result<(Hours, Duration), Failure> {
         let started = Instant::now();
-        let sql = monitoring::public_hours(&self.settings.table, self.settings.index);
+        let sql = monitoring::public_hours(&self.settings.table, self.settings.index, days);
         let spec = self.query(sql, HOURS_MAX + 1)?;
         let state = (Hours::default(), self.settings.clone());
         let folded =

@@ -68,6 +68,8 @@ struct Summary {
     worst_sensors: usize,
     /// Whether the sites are too far apart to share their air.
     is_wide: bool,
+    /// Whether most sites may miss smoke, and so may the median.
+    may_miss_smoke: bool,
 }
 
 impl SiteList {
@@ -112,14 +114,17 @@ impl SiteList {
 impl Site {
     fn new(page: &Publication, site: PublicSite, mut air: PublicAir, now_ms: i64) -> Site {
         let hash = blake3::Hasher::new().update(page.salt.as_bytes()).update(site.site_id.as_bytes()).finalize();
-        let name = site.site_name.unwrap_or_else(|| site.site_id.clone());
+        let mut name = page.site_names.get(&site.site_id).cloned();
+        if name.is_none() && page.shows_names {
+            name = Some(site.site_name.unwrap_or_else(|| site.site_id.clone()));
+        }
         let (latitude, longitude) = page.coarsen(site.latitude, site.longitude);
         // A sensor's clock can be ahead.
         air.last_seen = air.last_seen.min(now_ms);
         Site {
             site_id: site.site_id,
             id: hash.to_hex()[..12].to_owned(),
-            name: page.shows_names.then_some(name),
+            name,
             latitude,
             longitude,
             time_zone: site.time_zone,
@@ -158,6 +163,7 @@ fn summarize(sites: &[Site], hours: Option<&Hours>, now_ms: i64) -> Summary {
         corrected: rated.iter().filter(|site| site.air.correction == Correction::Epa).count(),
         worst_category,
         worst_sensors: rated.iter().filter(|site| site.air.category == worst_category).count(),
+        may_miss_smoke: 2 * rated.iter().filter(|site| site.air.may_miss_smoke).count() > rated.len(),
         is_wide: is_wide(&Vec::from_iter(rated.iter().map(|site| (site.latitude, site.longitude)))),
     }
 }
@@ -237,7 +243,7 @@ mod tests {
         ];
         let expected = json!({
             "aqi": 155, "category": 4, "trend": null, "sensors": 4, "calibrated": 2, "corrected": 1,
-            "worst_category": 4, "worst_sensors": 2, "is_wide": false, "warning": null,
+            "worst_category": 4, "worst_sensors": 2, "is_wide": false, "warning": null, "may_miss_smoke": false,
         });
         assert_eq!(json!(summarize(&sites, None, 0)), expected);
         let unrated = summarize(&[Site::default()], None, 0);
