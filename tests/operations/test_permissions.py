@@ -183,6 +183,11 @@ class Permissions(ClientTest):
         daily = cluster.token("daily", "read", "green", "--table", "town_daily")
         self.assertEqual(self.postgres(daily).execute("SELECT sum(value) FROM town_daily(hours_min => 1)").fetchall(), [(11,)])
         self.assertRaisesRegex(psycopg.Error, "does not exist", self.postgres(daily).execute, "SELECT 1 FROM town_daily, town_hourly")
+        # The cached plan of one token grants nothing to another.
+        sites = "SELECT count(*) FROM town_sites WHERE last_utc < now()"
+        for permitted in owner, self.postgres(cluster.token("sites", "read", "green", "--table", "town_sites")):
+            self.assertEqual(permitted.execute(sites).fetchall(), [(2,)])
+            self.assertRaisesRegex(psycopg.Error, "does not exist", self.postgres(daily).execute, sites)
         for reader, names in (token, ["own", "own_hours"]), (daily, ["town_daily"]):
             self.assertEqual(sorted(table["name"] for table in json.loads(self.http("tables", reader)[1])), names)
             listed = self.postgres(reader).execute("SELECT table_name FROM information_schema.tables WHERE table_schema = 'public'")

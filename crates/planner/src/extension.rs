@@ -46,3 +46,13 @@ pub enum ViewDefinition {
     /// The rows of all parts.
     Series { parts: Vec<SeriesView>, schema: TableSchema },
 }
+
+impl ViewDefinition {
+    /// Returns the query, if the view is defined by one.
+    pub(crate) fn sql(&self) -> Option<&str> {
+        match self {
+            ViewDefinition::Sql(sql) | ViewDefinition::OfViews(sql) => Some(sql),
+            ViewDefinition::Series { .. } => None,
+        }
+    }
+}

@@ -40,7 +40,7 @@ use overlay_sql::walk::Walk;
 use overlay_sql::{analysis, policy};
 
 use crate::operators::row_count::RowCountExec;
-use crate::plan_cache::may_vary;
+use crate::statement_time::may_vary;
 use crate::tables::table_query::TableQuery;
 
 /// A query that the fast path has recognized.

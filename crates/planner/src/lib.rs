@@ -14,8 +14,10 @@
 //! - An [`exchange_strategy`] chooses the physical rules of a plan.
 //! - `configuration` selects the options, rules and functions of DataFusion.
 //! - [`distribution`] has the strategies for the tree and the mesh, and the rules for spilling.
+//! - `optimizer` decides how many passes a logical plan needs.
 //! - `outline` describes a plan for the log of queries.
 //! - [`query_plan`] executes a plan.
+//! - `statement_time` lets a cached plan call `now()`.
 //! - [`plan_cache`] caches plans, and [`fast_path`] plans the most common queries.
 //! - `templates` shares physical plans between statements that differ only in their conditions.
 //! - [`session`] plans queries. It is the entry point.
@@ -29,12 +31,14 @@ pub mod extension;
 pub mod fast_path;
 mod logical_plan;
 pub mod operators;
+mod optimizer;
 mod outline;
 pub mod plan_cache;
 pub mod pushdown;
 pub mod query_plan;
 pub mod row_select;
 pub mod session;
+mod statement_time;
 pub mod string_views;
 pub mod tables;
 mod templates;

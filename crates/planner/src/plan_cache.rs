@@ -3,9 +3,11 @@
 //! The key is the statement's text and its options, such as the limit. A plan depends only on the schemas of its
 //! tables, which are compared on every hit. Partitions, statistics and replicas come from the table provider, which
 //! each query binds to its own copy of the plan (`bind_tables`). A cached plan therefore stays valid when the manifest
-//! changes. Plans that depend on the current time are not cached, because the optimizer folds calls such as `now()`
-//! into constants. Neither are plans that read a built-in view, which a new table could shadow, or a table that is hidden
-//! from the statement. The query of a stored view is a part of its schema.
+//! changes. The query of a stored view is a part of its schema.
+//!
+//! A plan that reads built-in views also depends on their definitions, on the tables that could shadow them, and on the
+//! caller's grants, so those are compared too. Only such a plan may call `now()`; see `statement_time`. A plan is not
+//! cached if one of its stored views reads a table that is hidden from the statement.
 //!
 //! The cache holds at most [`PLANS_MAX`] plans and [`PLANS_BYTES_MAX`] bytes, for statements of up to
 //! [`CACHED_SQL_BYTES_MAX`] bytes.
@@ -14,9 +16,11 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
+use datafusion::datasource::provider_as_source;
 use datafusion::error::{DataFusionError, Result};
+use datafusion::execution::SessionState;
 use datafusion::logical_expr::builder::LogicalTableSource;
-use datafusion::logical_expr::{Expr, LogicalPlan, TableScan, TableSource, Volatility};
+use datafusion::logical_expr::{Expr, LogicalPlan, TableScan, TableSource};
 use overlay_core::api::request::Dialect;
 use overlay_core::time_zone::TimeZone;
 use overlay_engine::storage::cache_metrics::{CacheMetrics, LookupCounters};
@@ -24,8 +28,11 @@ use overlay_sql::NamedSchema;
 use overlay_sql::walk::{PlanWalk, Walk, any_expr, any_node};
 use parking_lot::Mutex;
 
-use crate::tables::query_tables::{QueryTable, QueryTables, reads_stored_table};
+use crate::statement_time::{self, may_vary};
+use crate::tables::query_tables::{Namespace, QueryTable, QueryTables, reads_stored_table};
 use crate::tables::series_view::reads_series_view;
+use crate::views::built_in::{self, ViewCall};
+use crate::views::stored::ReadViews;
 
 /// The maximum number of cached plans. A plan typically takes a few tens of kilobytes.
 pub const PLANS_MAX: usize = 128;
@@ -67,22 +74,56 @@ struct CachedPlan {
     key: PlanKey,
     /// The tables and views that the statement reads, including those that the optimizer has removed from the plan.
     tables: Vec<NamedSchema>,
+    built_in: Vec<ViewCall>,
+    /// `None` without built-in views.
+    namespace: Option<Namespace>,
     plan: LogicalPlan,
+    is_repeatable: bool,
     bytes: usize,
+}
+
+/// An optimized plan for one query.
+pub(crate) struct BoundPlan {
+    pub plan: LogicalPlan,
+    /// See [`is_repeatable`].
+    pub is_repeatable: bool,
+}
+
+impl CachedPlan {
+    /// Returns the plan for a query of `tables` in `session`, or `None` if it is not valid for them.
+    fn bind(&self, tables: &QueryTables, session: &SessionState) -> Option<BoundPlan> {
+        let schemas = tables.schemas();
+        let has_same_names = self.namespace.as_ref().is_none_or(|namespace| *namespace == tables.namespace());
+        if !has_same_names || !self.tables.iter().all(|table| schemas.contains(table)) {
+            return None;
+        }
+        let views = built_in::recreate(&self.built_in, tables, session)?;
+        let bound = bind_tables(self.plan.clone(), |scan| {
+            let name = scan.table_name.table();
+            match views.iter().find(|(view, _)| view == name) {
+                Some((_, view)) => Some(provider_as_source(Arc::clone(view))),
+                None => tables.visible_or_hidden(name).map(QueryTable::source),
+            }
+        });
+        let mut plan = bound.ok()?;
+        if !self.is_repeatable {
+            plan = statement_time::bind(plan, session).ok()?;
+        }
+        Some(BoundPlan { plan, is_repeatable: self.is_repeatable })
+    }
 }
 
 /// The cached plans of one process, ordered from least to most recently used.
 #[derive(Debug, Default)]
 pub struct PlanCache {
-    plans: Mutex<VecDeque<CachedPlan>>,
+    plans: Mutex<VecDeque<Arc<CachedPlan>>>,
     lookups: LookupCounters,
 }
 
 impl PlanCache {
-    /// Returns the cached plan for `key`, bound to `tables`.
-    pub fn get(&self, key: &PlanKey, tables: &QueryTables) -> Option<LogicalPlan> {
-        let source = |scan: &TableScan| tables.by_name(&scan.table_name).map(QueryTable::source);
-        let plan = self.find(key, &tables.schemas()).and_then(|cached| bind_tables(cached, source).ok());
+    /// Returns the cached plan for `key`, bound to `tables` and to the time of `session`.
+    pub(crate) fn get(&self, key: &PlanKey, tables: &QueryTables, session: &SessionState) -> Option<BoundPlan> {
+        let plan = self.find(key).and_then(|cached| cached.bind(tables, session));
         match plan {
             Some(_) => self.lookups.record_hit(),
             None => self.lookups.record_miss(),
@@ -90,32 +131,27 @@ impl PlanCache {
         plan
     }
 
-    fn find(&self, key: &PlanKey, schemas: &[NamedSchema]) -> Option<LogicalPlan> {
+    fn find(&self, key: &PlanKey) -> Option<Arc<CachedPlan>> {
         let mut plans = self.plans.lock();
         let index = plans.iter().position(|cached| cached.key == *key)?;
-        let entry = plans.remove(index).filter(|entry| entry.tables.iter().all(|table| schemas.contains(table)))?;
-        let plan = entry.plan.clone();
-        plans.push_back(entry);
-        Some(plan)
+        let entry = plans.remove(index)?;
+        plans.push_back(Arc::clone(&entry));
+        Some(entry)
     }
 
-    /// Caches the `optimized` plan if it is eligible. `unoptimized` is the same plan before optimization, and
-    /// `views` are the stored views that were inlined into it.
-    pub fn insert(
+    /// Caches a plan for which [`is_cacheable`] holds. It must have been `optimized` without the time of the statement.
+    pub(crate) fn insert(
         &self,
         key: PlanKey,
         unoptimized: &LogicalPlan,
         optimized: &LogicalPlan,
         tables: &QueryTables,
-        views: Vec<NamedSchema>,
+        views: ReadViews,
     ) {
-        if key.sql.len() > CACHED_SQL_BYTES_MAX || !is_repeatable(unoptimized) {
-            return;
-        }
         // Bind to an empty table, so that the cache retains no state of the current query.
         let empty = |scan: &TableScan| Some(Arc::new(LogicalTableSource::new(scan.source.schema())) as _);
         let Ok(plan) = bind_tables(optimized.clone(), empty) else { return };
-        let mut read_tables = views;
+        let mut read_tables = views.stored;
         let walk = unoptimized.apply_deep(|node| {
             if let LogicalPlan::TableScan(scan) = node {
                 read_tables.extend(tables.by_name(&scan.table_name).map(QueryTable::named_schema));
@@ -126,12 +162,23 @@ impl PlanCache {
         if walk.is_err() || bytes > PLANS_BYTES_MAX {
             return;
         }
+        let built_in = views.built_in;
+        let namespace = if built_in.is_empty() { None } else { Some(tables.namespace()) };
+        let is_repeatable = is_repeatable(unoptimized);
         let mut plans = self.plans.lock();
         plans.retain(|cached| cached.key != key);
         while plans.len() >= PLANS_MAX || total_bytes(&plans) + bytes > PLANS_BYTES_MAX {
             plans.pop_front();
         }
-        plans.push_back(CachedPlan { key, tables: read_tables, plan, bytes });
+        plans.push_back(Arc::new(CachedPlan {
+            key,
+            tables: read_tables,
+            built_in,
+            namespace,
+            plan,
+            is_repeatable,
+            bytes,
+        }));
     }
 
     /// Counts a query that was planned from a template as a hit.
@@ -146,7 +193,18 @@ impl PlanCache {
     }
 }
 
-fn total_bytes(plans: &VecDeque<CachedPlan>) -> usize {
+/// Returns whether the plan of a statement that reads `views` may be cached.
+pub(crate) fn is_cacheable(key: &PlanKey, unoptimized: &LogicalPlan, views: &ReadViews) -> bool {
+    if key.sql.len() > CACHED_SQL_BYTES_MAX || views.has_hidden {
+        return false;
+    }
+    if is_repeatable(unoptimized) {
+        return true;
+    }
+    !views.built_in.is_empty() && reads_only_stored_tables(unoptimized) && statement_time::can_defer(unoptimized)
+}
+
+fn total_bytes(plans: &VecDeque<Arc<CachedPlan>>) -> usize {
     plans.iter().map(|cached| cached.bytes).sum()
 }
 
@@ -205,9 +263,4 @@ pub fn is_repeatable(plan: &LogicalPlan) -> bool {
 /// Returns whether every scalar function in `plan` is immutable.
 fn is_immutable(plan: &LogicalPlan) -> bool {
     !any_node(plan, |node| any_expr(node, may_vary)).unwrap_or(true)
-}
-
-/// Returns whether `expr` itself is a call such as `now()`, whose result does not depend only on its arguments.
-pub(crate) fn may_vary(expr: &Expr) -> bool {
-    matches!(expr, Expr::ScalarFunction(call) if call.func.signature().volatility != Volatility::Immutable)
 }

@@ -17,7 +17,7 @@ use datafusion::execution::memory_pool::FairSpillPool;
 use datafusion::execution::runtime_env::RuntimeEnvBuilder;
 use datafusion::execution::spill_file::TempFileFactory;
 use datafusion::execution::{SessionState, SessionStateBuilder, TaskContext};
-use datafusion::logical_expr::{Expr, JoinType, LogicalPlan, LogicalPlanBuilder};
+use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder};
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::analyze::AnalyzeExec;
 use datafusion::sql::parser::Statement;
@@ -47,17 +47,21 @@ use crate::distribution::{mesh, spilling};
 use crate::extension::Extension;
 use crate::fast_path::{FastPathPlanner, FastPathQuery};
 use crate::logical_plan::{StringRepresentation, plan_sql, with_strings};
-use crate::plan_cache::{CACHED_SQL_BYTES_MAX, PlanCache, PlanKey, RowSelection, is_repeatable};
+use crate::optimizer::{optimize, optimize_without_time};
+use crate::plan_cache::{
+    BoundPlan, CACHED_SQL_BYTES_MAX, PlanCache, PlanKey, RowSelection, is_cacheable, is_repeatable,
+};
 use crate::pushdown::aggregates::has_partial_state;
 use crate::pushdown::{early_grouping, join_order};
 use crate::query_plan::{EarlyStopCauses, QueryPlan, plan_context, register_leaves, unwrap_lone_leaf};
+use crate::statement_time;
 use crate::string_views::{with_dictionaries, with_views};
 use crate::tables::query_tables::{QueryTables, has_lookup_tables};
 use crate::tables::series_view::has_series_view;
 use crate::tables::table_query::TableQuery;
 use crate::templates::{self, SplitStatement, Templates};
 use crate::views::grants;
-use crate::views::stored::{ViewPlanner, with_built_in};
+use crate::views::stored::{ReadViews, ViewPlanner, with_built_in};
 
 pub use crate::error::PlanError;
 
@@ -400,7 +404,7 @@ impl Planner {
         let tables = QueryTables::try_new(context)?;
         let mut state = self.session(template, &tables, context.has_system_tables, representation)?;
         state.config_mut().options_mut().execution.time_zone = Some(selection.time_zone.name().to_owned());
-        let mut key = match query {
+        let key = match query {
             // Other plans must neither use nor replace the cached one.
             Query::Sql(sql) if matches!(purpose, Purpose::Tree) => Some(PlanKey { sql: sql.to_string(), selection }),
             _ => None,
@@ -409,9 +413,10 @@ impl Planner {
             Query::Sql(sql) => sql,
             Query::Table(_) => "",
         };
-        let mut stored_views = Vec::new();
-        let cached = key.as_ref().and_then(|key| self.plan_cache.get(key, &tables));
-        let (optimized, unoptimized) = match cached {
+        let mut views = ReadViews::default();
+        let mut new_entry = None;
+        let cached = key.as_ref().and_then(|key| self.plan_cache.get(key, &tables, &state));
+        let (BoundPlan { plan: optimized, is_repeatable }, unoptimized) = match cached {
             Some(cached) => (cached, None),
             None => {
                 let logical = match (query, statement) {
@@ -424,9 +429,7 @@ impl Planner {
                             extension: &self.extension,
                             representation,
                         };
-                        let views = planner.register(sql, &mut statement).await?;
-                        key = key.filter(|_| !views.has_built_in && !views.has_hidden);
-                        stored_views = views.stored;
+                        views = planner.register(sql, &mut statement).await?;
                         plan_sql(&state, &self.extension.sql, &tables.names(), sql, statement).await?
                     }
                     (Query::Sql(_), None) => {
@@ -439,8 +442,17 @@ impl Planner {
                 };
                 let logical = if selection.fixed_order { with_deterministic_order(logical)? } else { logical };
                 let logical = if is_for_mesh { mesh::checked_query(logical)? } else { logical };
-                let optimized = with_cancellation(&context.cancel_token, || optimize(&mut state, &logical));
-                (optimized.map_err(|error| PlanError::in_statement(&error, text))?, Some(logical))
+                let is_repeatable = is_repeatable(&logical);
+                let optimized = with_cancellation(&context.cancel_token, || {
+                    let Some(key) = key.filter(|key| is_cacheable(key, &logical, &views)) else {
+                        return optimize(&mut state, &logical);
+                    };
+                    let plan = optimize_without_time(&mut state, &logical)?;
+                    new_entry = Some((key, plan.clone()));
+                    if is_repeatable { Ok(plan) } else { statement_time::bind(plan, &state) }
+                });
+                let plan = optimized.map_err(|error| PlanError::in_statement(&error, text))?;
+                (BoundPlan { plan, is_repeatable }, Some(logical))
             }
         };
         let threads = state.config().target_partitions();
@@ -492,10 +504,8 @@ impl Planner {
         };
         let plan = if is_for_mesh { plan } else { plan.transform_up(|plan| Ok(with_window_reservation(plan)))?.data };
         let plan = unwrap_lone_leaf(with_dictionaries(plan, optimized.schema().as_arrow())?);
-        // Only repeatable plans are cached, so a cache hit is repeatable.
-        let is_repeatable = unoptimized.as_ref().is_none_or(is_repeatable);
-        if let (Some(key), Some(logical)) = (key, unoptimized) {
-            self.plan_cache.insert(key, &logical, &optimized, &tables, stored_views);
+        if let (Some((key, optimized)), Some(logical)) = (new_entry, unoptimized) {
+            self.plan_cache.insert(key, &logical, &optimized, &tables, views);
         }
         let task_context = plan_context(template.session_id().to_owned(), template.config().clone(), runtime);
         let template_rows_max = is_template.then_some(rows_max);
@@ -561,63 +571,6 @@ fn plan_table_query(tables: &QueryTables, query: &TableQuery) -> Result<LogicalP
         builder = builder.filter(condition.clone())?;
     }
     Ok(builder.select(query.columns.iter().copied())?.build()?)
-}
-
-/// Runs the analyzer and the logical optimizer, without the passes that would find little.
-fn optimize(state: &mut SessionState, plan: &LogicalPlan) -> Result<LogicalPlan> {
-    let needs_one_pass = is_optimized_in_one_pass(plan);
-    if !needs_one_pass && !has_lookup_tables(plan) {
-        return state.optimize(plan);
-    }
-    let passes_max = std::mem::replace(&mut state.config_mut().options_mut().optimizer.max_passes, 1);
-    let optimized = state.optimize(plan)?;
-    if needs_one_pass || has_finished_joins(&optimized) {
-        return Ok(optimized);
-    }
-    // An EXPLAIN records the steps and errors of one run.
-    if matches!(plan, LogicalPlan::Explain(_)) {
-        state.config_mut().options_mut().optimizer.max_passes = passes_max;
-        return state.optimize(plan);
-    }
-    state.config_mut().options_mut().optimizer.max_passes = passes_max - 1;
-    state.optimizer().optimize(optimized, &*state, |_, _| {})
-}
-
-/// Returns whether the first pass has made every subquery a join on keys, and has moved every condition to its table.
-fn has_finished_joins(plan: &LogicalPlan) -> bool {
-    use LogicalPlan::{
-        Aggregate, Analyze, Explain, Filter, Join, Limit, Projection, Sort, SubqueryAlias, TableScan, Values,
-    };
-    let needs_more = |node: &LogicalPlan| {
-        Ok(match node {
-            Join(join) => {
-                let is_plain = matches!(join.join_type, JoinType::Inner | JoinType::Left | JoinType::LeftSemi);
-                !is_plain || join.on.is_empty() || join.filter.is_some()
-            }
-            Filter(filter) => !matches!(*filter.input, Aggregate(_) | Values(_)),
-            Limit(limit) => !matches!(*limit.input, Sort(_)),
-            // Where duplicates do not matter, the next pass replaces inner joins with semi joins.
-            Aggregate(grouping) => grouping.aggr_expr.is_empty() && has_lookup_tables(&grouping.input),
-            Analyze(_) | Explain(_) | Projection(_) | Sort(_) | SubqueryAlias(_) | TableScan(_) | Values(_) => false,
-            _ => true,
-        })
-    };
-    any_node(plan, needs_more).is_ok_and(|needs_more| !needs_more)
-}
-
-/// Returns whether further passes of the optimizer would find little. They are needed where one rule enables an earlier
-/// one, as with joins and subqueries, and each takes about a sixth of the time of planning.
-fn is_optimized_in_one_pass(plan: &LogicalPlan) -> bool {
-    use LogicalPlan::{Aggregate, Analyze, Explain, Filter, Limit, Projection, Sort, SubqueryAlias, TableScan, Window};
-    let needs_more = |node: &LogicalPlan| {
-        Ok(match node {
-            Limit(limit) => !matches!(*limit.input, Sort(_)),
-            Aggregate(_) | Analyze(_) | Explain(_) | Filter(_) | Projection(_) | Sort(_) | SubqueryAlias(_)
-            | TableScan(_) | Window(_) => false,
-            _ => true,
-        })
-    };
-    any_node(plan, needs_more).is_ok_and(|needs_more| !needs_more)
 }
 
 fn has_window(plan: &LogicalPlan) -> bool {

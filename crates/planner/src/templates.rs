@@ -37,7 +37,8 @@ use overlay_sql::walk::{any_expr, any_node};
 use parking_lot::Mutex;
 
 use crate::fast_path::{as_select_mut, filtered_leaf, reads_clock, take_table_name, to_physical};
-use crate::plan_cache::{PLANS_BYTES_MAX, PLANS_MAX, RowSelection, estimate_bytes, may_vary};
+use crate::plan_cache::{PLANS_BYTES_MAX, PLANS_MAX, RowSelection, estimate_bytes};
+use crate::statement_time::may_vary;
 use crate::tables::query_tables::reads_stored_table;
 
 /// The operators of which [`with_leaf`] makes independent copies.

@@ -366,17 +366,44 @@ async fn cached_plan_reads_the_data_of_the_current_query() {
     assert_eq!(first_node.planner.plan_cache_metrics().entries, PLANS_MAX as u64);
 
     // A short statement can produce a large plan, so the cache also limits its total size.
-    let sum = ["aqi"; 100].join(" + ");
+    let list = Vec::from_iter((0..200).map(|value| value.to_string())).join(", ");
     let union_sql = ["SELECT * FROM sums"; 20].join(" UNION ALL ");
     for number in 0..8 {
         let sql = format!(
-            "WITH sums AS (SELECT {sum} + {number} AS x FROM observations) SELECT max(x) FROM ({union_sql}) AS all_sums"
+            "WITH sums AS (SELECT (aqi IN ({list}))::int + {number} AS x FROM observations) SELECT max(x) FROM ({union_sql}) AS all_sums"
         );
         first_node.query(&sql, ScanPath::Any).await.expect("the query succeeds");
     }
     let stats = first_node.planner.plan_cache_metrics();
     assert!((1..PLANS_MAX as u64).contains(&stats.entries), "{stats:?}");
     assert!(stats.bytes <= PLANS_BYTES_MAX as u64, "{stats:?}");
+}
+
+#[tokio::test]
+async fn cached_plan_of_a_built_in_view_reads_the_current_data_and_time() {
+    let [mut first_node, mut second_node] = [3, 4].map(SingleNodeFixture::new);
+    let statements = [
+        "SELECT count(*), sum(readings) FROM observations_hourly WHERE utc BETWEEN now() - INTERVAL '99 years' AND now()",
+        "SELECT count(*), sum(readings) FROM observations_sites WHERE last_utc < now()",
+    ];
+    for sql in statements {
+        let expected = [first_node.query(sql, ScanPath::Any).await, second_node.query(sql, ScanPath::Any).await];
+        assert!(expected[0].is_ok() && expected[0] != expected[1], "{sql}: {expected:?}");
+        std::mem::swap(&mut first_node.planner, &mut second_node.planner);
+        let results = [first_node.query(sql, ScanPath::Any).await, second_node.query(sql, ScanPath::Any).await];
+        assert_eq!(results, expected, "{sql}");
+    }
+    let now = "SELECT now(), count(*) FROM observations_current";
+    let first = first_node.query(now, ScanPath::Any).await.expect("the query succeeds");
+    assert_ne!(first_node.query(now, ScanPath::Any).await.expect("the query succeeds"), first);
+    assert_eq!(first_node.planner.plan_cache_metrics().hits, 3);
+
+    // An origin must remain a constant, so this plan needs the time.
+    let binned = "SELECT date_bin(INTERVAL '1 day', utc, now()), now() FROM observations_hourly";
+    for _ in 0..2 {
+        first_node.query(binned, ScanPath::Any).await.expect("the query succeeds");
+    }
+    assert_eq!(first_node.planner.plan_cache_metrics().hits, 3);
 }
 
 /// Like [`SingleNodeFixture::query`], but keeps the order of the rows.

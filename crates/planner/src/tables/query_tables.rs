@@ -33,6 +33,14 @@ pub struct QueryTables {
     views: Vec<NamedSchema>,
 }
 
+/// The result of [`QueryTables::namespace`].
+#[derive(Debug, PartialEq)]
+pub(crate) struct Namespace {
+    visible: Vec<NamedSchema>,
+    /// The hidden tables with their granted views.
+    hidden: Vec<(NamedSchema, Vec<String>)>,
+}
+
 /// A table of one query.
 #[derive(Clone)]
 pub struct QueryTable {
@@ -131,6 +139,18 @@ impl QueryTables {
     /// Returns the tables that only views may read.
     pub(crate) fn hidden(&self) -> &[QueryTable] {
         &self.hidden
+    }
+
+    /// Returns the table with this name, even if it is hidden.
+    pub(crate) fn visible_or_hidden(&self, name: &str) -> Option<&QueryTable> {
+        self.tables.iter().chain(&self.hidden).find(|table| *table.name == *name)
+    }
+
+    /// Returns everything that decides which table or view a name refers to, and whether the statement may read it.
+    pub(crate) fn namespace(&self) -> Namespace {
+        let hidden =
+            self.hidden.iter().map(|table| (table.named_schema(), table.table.pinned().granted_views.to_vec()));
+        Namespace { visible: self.schemas(), hidden: hidden.collect() }
     }
 
     /// Returns the tables as the query of a stored view sees them, with none hidden.

@@ -27,7 +27,19 @@ use crate::tables::query_tables::{QueryTable, QueryTables};
 use crate::tables::series_view::SeriesViewProvider;
 use crate::views::grants::explain_denied;
 
-type NamedProvider = (String, Arc<dyn TableProvider>);
+pub(crate) type NamedProvider = (String, Arc<dyn TableProvider>);
+
+/// A use of a view by a statement or by another view.
+#[derive(Debug)]
+pub(crate) struct ViewCall {
+    /// The name in the plan.
+    name: String,
+    view: &'static View,
+    table: Arc<str>,
+    arguments: ViewArguments,
+    /// The query that was inlined into the plan, unless the view is a [`ViewDefinition::Series`].
+    sql: Option<String>,
+}
 
 /// The origin of a statement.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -48,13 +60,14 @@ pub fn list(tables: &[NamedSchema], extension: &Extension) -> Vec<NamedSchema> {
 }
 
 /// Creates the views that a statement reads, and returns them with the names under which they must be registered.
-/// A call with arguments is replaced by a reference to such a name.
+/// A call with arguments is replaced by a reference to such a name. All uses are appended to `calls`.
 pub(crate) async fn create(
     statement: &mut Statement,
     author: Author,
     tables: &QueryTables,
     session: &SessionState,
     extension: &Extension,
+    calls: &mut Vec<ViewCall>,
 ) -> Result<Vec<NamedProvider>, PlanError> {
     let is_explain = matches!(statement, Statement::Explain(_));
     let mut finder = Finder { tables, author, views: extension.views, found: BTreeMap::new() };
@@ -62,16 +75,14 @@ pub(crate) async fn create(
         ast_walk::rewrite_statement(query, &mut finder).map_err(|message| PlanError::Invalid(message.into()))?;
     }
     let mut created = Vec::new();
-    for (name, (view, table, mut arguments)) in finder.found {
+    for (name, (view, table, arguments)) in finder.found {
         if is_explain && table.table.pinned().is_hidden() {
             return Err(explain_denied());
         }
-        if let Some(now) = session.execution_props().query_execution_start_time {
-            arguments.insert(STATEMENT_TIME.to_owned(), now.timestamp().to_string());
-        }
-        let provider: Arc<dyn TableProvider> = match (view.define)(table, tables, &arguments)
-            .map_err(PlanError::Invalid)?
-        {
+        let definition = (view.define)(table, tables, &with_time(&arguments, session)).map_err(PlanError::Invalid)?;
+        let sql = definition.sql().map(str::to_owned);
+        calls.push(ViewCall { name: name.clone(), view, table: Arc::clone(&table.name), arguments, sql });
+        let provider: Arc<dyn TableProvider> = match definition {
             ViewDefinition::Series { parts, schema } => Arc::new(SeriesViewProvider { parts, schema }),
             ViewDefinition::Sql(sql) => {
                 let mut hidden = Vec::new();
@@ -82,7 +93,8 @@ pub(crate) async fn create(
             }
             ViewDefinition::OfViews(sql) => {
                 let mut query = policy::parse_built_in(&sql)?;
-                let mut inputs = Box::pin(create(&mut query, Author::Extension, tables, session, extension)).await?;
+                let mut inputs =
+                    Box::pin(create(&mut query, Author::Extension, tables, session, extension, calls)).await?;
                 let schema = session.schema_for_ref(TableReference::bare(""))?;
                 inputs.retain(|(input, _)| !schema.table_exist(input));
                 plan_view(&sql, query, &inputs, session, extension).await?
@@ -91,6 +103,31 @@ pub(crate) async fn create(
         created.push((name, provider));
     }
     Ok(created)
+}
+
+/// Defines the views of an earlier plan for another query, and returns those that the plan scans. Returns `None` if the
+/// query of any other has changed, which makes the plan invalid.
+pub(crate) fn recreate(calls: &[ViewCall], tables: &QueryTables, session: &SessionState) -> Option<Vec<NamedProvider>> {
+    let mut scanned: Vec<NamedProvider> = Vec::new();
+    for call in calls {
+        let table = tables.visible_or_hidden(&call.table)?;
+        let definition = (call.view.define)(table, tables, &with_time(&call.arguments, session)).ok()?;
+        if definition.sql() != call.sql.as_deref() {
+            return None;
+        }
+        if let ViewDefinition::Series { parts, schema } = definition {
+            scanned.push((call.name.clone(), Arc::new(SeriesViewProvider { parts, schema })));
+        }
+    }
+    Some(scanned)
+}
+
+fn with_time(arguments: &ViewArguments, session: &SessionState) -> ViewArguments {
+    let mut arguments = arguments.clone();
+    if let Some(now) = session.execution_props().query_execution_start_time {
+        arguments.insert(STATEMENT_TIME.to_owned(), now.timestamp().to_string());
+    }
+    arguments
 }
 
 /// Plans the query of a view. `inputs` have names only during that time, so that the statement cannot read them.

@@ -28,7 +28,7 @@ use crate::error::PlanError;
 use crate::extension::Extension;
 use crate::logical_plan::{StringRepresentation, plan_unchecked, with_strings};
 use crate::tables::query_tables::QueryTables;
-use crate::views::built_in::{self, Author};
+use crate::views::built_in::{self, Author, ViewCall};
 use crate::views::grants::{explain_denied, reads_hidden, with_barrier};
 
 /// Returns `tables`, followed by their built-in views, which are marked as views.
@@ -45,7 +45,7 @@ pub fn with_built_in(mut tables: Vec<NamedSchema>, extension: &Extension) -> Vec
 #[derive(Default)]
 pub(crate) struct ReadViews {
     pub stored: Vec<NamedSchema>,
-    pub has_built_in: bool,
+    pub built_in: Vec<ViewCall>,
     /// Whether a stored view reads a table or view that the statement may not.
     pub has_hidden: bool,
 }
@@ -140,12 +140,12 @@ impl ViewPlanner<'_> {
     /// Registers the built-in views that a statement names.
     async fn prepare(&mut self, statement: &mut Statement, read: &mut ReadViews) -> Result<(), PlanError> {
         let schema = self.default_schema()?;
-        for (name, view) in built_in::create(statement, Author::User, self.tables, self.session, self.extension).await?
-        {
+        let views =
+            built_in::create(statement, Author::User, self.tables, self.session, self.extension, &mut read.built_in);
+        for (name, view) in views.await? {
             if !schema.table_exist(&name) && self.pinned.iter().all(|stored| *stored.name != *name) {
                 let view = with_strings(&name, view, self.representation)?;
                 schema.register_table(name, view)?;
-                read.has_built_in = true;
             }
         }
         Ok(())
