@@ -58,6 +58,7 @@ run_steps() {
     # These use free ports, so a second one takes the place of the Rust tests when those end. The longest comes first.
     queued web-tests web_tests
     queued python with_any_data python_package
+    queued ten-years with_namespaces marked_tests ten-years
     queued summaries with_windows_rules marked_tests summaries
     queued history with_windows_rules marked_tests history
     queued collectors collectors
@@ -91,7 +92,9 @@ run_steps() {
     slow health-networks with_release with NETWORKS=20 INTERVAL=120 pytest -s tests/test_health.py -k simulated
     slow smoke-arrivals with_release with ARRIVALS=500 pytest tests/air_quality/test_smoke.py
     slow network-calibration with_real_data with_release with WHOLE_YEAR=1 pytest -s tests/air_quality/test_network_calibration.py -k left_out
+    slow hung-disk with HUNG_DISK=1 pytest tests/operations/test_notifications.py -k hung
     slow privacy with SEQUENCES=200 pytest tests/operations/test_privacy.py -k sequence
+    slow long-ten-years with_namespaces with_release with EPISODES=110 pytest -s tests/operations/test_ten_years.py
     slow long-history with_release with OVERLAY_SECONDS=1800 OVERLAY_RESUME_S_MAX=6 pytest -s tests/test_history.py
     slow consensus-model cargo_tests 1 --release -p overlay-cluster three_leaders -- --ignored --nocapture
     slow failure-detector with OVERLAY_MEMBERS=1000 cargo_tests 1 --release -p overlay-cluster traffic_per_member -- --nocapture
@@ -114,6 +117,7 @@ run_steps() {
     slow fairness with_release fairness
     slow live-writes with_release live_writes
     slow small-machine with_release small_machine
+    slow visitors with_release with VISITORS=2000 pytest -s tests/operations/test_visitors.py
     slow mqtt-load with_release mqtt_load
     slow isolation with_release python3 -B benches/isolation.py --overlay "$target/release/overlay" --seconds-max 1
     slow readers with_release tests/readers/run "$target/release"
