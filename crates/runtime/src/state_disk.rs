@@ -1,4 +1,4 @@
-//! The disk of a node's state directory: whether it is full, and which of its files had to be recovered.
+//! The disk of a node's state directory: whether it can be written, and which of its files had to be recovered.
 //!
 //! Starting a node and removing a table both write state, and must work on a full disk. A *reserve* file therefore
 //! occupies some space, and shrinks when a state file does not fit. Replicas, uploads and logs never draw on it.
@@ -6,10 +6,14 @@
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use overlay_host::files;
 use overlay_storage::disk::{Disk, FileChange};
 use parking_lot::Mutex;
+
+use crate::disk_watch::{DiskFault, StallTimer, WriteInProgress};
+use crate::problems::{ProblemKind, Problems};
 
 const RESERVE_FILE: &str = "reserve";
 const PROBE_FILE: &str = ".probe";
@@ -33,7 +37,11 @@ pub struct StateDisk {
     disk: Disk,
     reserve: Mutex<Option<Reserve>>,
     shortage: Mutex<Option<Shortage>>,
+    /// The cause of the last failed write, and the number of checks since, until a probe succeeds.
+    write_error: Mutex<Option<(DiskFault, u32)>>,
+    stalls: StallTimer,
     recoveries: Mutex<Vec<String>>,
+    problems: Arc<Problems>,
 }
 
 #[derive(Debug)]
@@ -58,6 +66,11 @@ impl StateDisk {
         StateDisk { disk, reserve: Mutex::new(Some(reserve)), ..StateDisk::default() }
     }
 
+    /// Returns the current problems of the node. They are kept here because the disk is opened first.
+    pub fn problems(&self) -> &Arc<Problems> {
+        &self.problems
+    }
+
     /// Replaces a file as [`Disk::replace`] does, using the reserve if necessary.
     pub fn replace(&self, path: &Path, content: &[u8]) -> io::Result<()> {
         self.with_reserve(content.len() as u64, || self.disk.replace(path, content))
@@ -74,7 +87,7 @@ impl StateDisk {
     /// Makes a change that needs `bytes` of space. While it does not fit, shrinks the reserve and repeats the change.
     pub fn with_reserve(&self, bytes: u64, change: impl Fn() -> io::Result<()>) -> io::Result<()> {
         let reserve = self.reserve.lock();
-        let mut result = change();
+        let mut result = change().inspect_err(|error| self.record_error(error));
         if result.as_ref().is_err_and(is_unwritable) {
             self.record_shortage(bytes);
         }
@@ -100,10 +113,65 @@ impl StateDisk {
         self.shortage.lock().is_some()
     }
 
-    /// Marks the disk as full if that is why a data file of `bytes` could not be written.
+    /// Returns the reason why readings cannot be stored, if there is one. It never waits for the disk.
+    pub fn fault(&self) -> Option<DiskFault> {
+        if self.stalls.is_hung() {
+            return Some(DiskFault::Hung);
+        }
+        let write_error = *self.write_error.lock();
+        match write_error {
+            Some((fault, _)) => Some(fault),
+            None => self.is_full().then_some(DiskFault::Full),
+        }
+    }
+
+    /// Raises or clears the problem of the disk. Call it every second, on a thread that does not use the disk.
+    pub fn watch(&self) {
+        self.stalls.tick();
+        match self.fault() {
+            Some(fault) => fault.raise(&self.problems),
+            None => self.problems.clear(ProblemKind::Storage, ""),
+        }
+    }
+
+    /// Begins a write of a data file, so that the disk counts as hung if it does not end.
+    pub fn begin_write(&self) -> WriteInProgress<'_> {
+        self.stalls.begin_write()
+    }
+
+    /// Marks the disk as full or failing if that is why a data file of `bytes` could not be written.
     pub fn record_failed_write(&self, error: &overlay_storage::Error, bytes: u64) {
-        if matches!(error, overlay_storage::Error::Io { source, .. } if is_unwritable(source)) {
+        let overlay_storage::Error::Io { source, .. } = error else { return };
+        self.record_error(source);
+        if is_unwritable(source) {
             self.record_shortage(bytes);
+        }
+    }
+
+    /// Records a fault other than a lack of space. It is no shortage, because a shortage makes the node drop history.
+    fn record_error(&self, error: &io::Error) {
+        let Some(fault) = DiskFault::of(error).filter(|fault| *fault != DiskFault::Full) else { return };
+        let previous = self.write_error.lock().replace((fault, 0));
+        if previous.is_none() {
+            tracing::warn!(%error, "cannot write to the state directory's disk");
+        }
+    }
+
+    /// Forgets the last failed write if a file can be synced in `dir`. A working disk is not probed, to spare it.
+    fn probe_after_error(&self, dir: &Path) {
+        {
+            let mut write_error = self.write_error.lock();
+            let Some((_, checks)) = write_error.as_mut() else { return };
+            *checks += 1;
+            if *checks <= FULL_CHECKS_MIN {
+                return;
+            }
+            *checks = 0;
+        }
+        let probe = dir.join(PROBE_FILE);
+        if self.disk.replace(&probe, b"probe").and(fs::remove_file(&probe)).is_ok() {
+            *self.write_error.lock() = None;
+            tracing::info!("the state directory's disk can be written again");
         }
     }
 
@@ -125,22 +193,26 @@ impl StateDisk {
             let space = files::disk_space(&reserve.dir).ok().filter(|space| space.total > 0);
             space.is_none_or(|space| space.free >= FREE_BYTES_MIN + bytes)
         };
-        let is_usable = !reserve.fill(&self.disk).is_err_and(|error| is_unwritable(&error)) && has_room(0);
+        let filled = reserve.fill(&self.disk).inspect_err(|error| self.record_error(error));
+        let is_usable = !filled.is_err_and(|error| is_unwritable(&error)) && has_room(0);
         if !is_usable && !self.is_full() {
             self.record_shortage(0);
         }
         let has_ended = |shortage: &mut Shortage| {
             shortage.checks = shortage.checks.saturating_add(1);
-            let probe = reserve.dir.join(PROBE_FILE);
             is_usable
                 && shortage.checks > FULL_CHECKS_MIN
                 && (shortage.checks > FULL_CHECKS_MAX || has_room(shortage.needed_bytes))
-                // The free space does not reveal a quota or a lack of inodes.
-                && fs::write(&probe, [0; OVERHEAD_BYTES as usize]).and(fs::remove_file(&probe)).is_ok()
         };
-        if self.shortage.lock().take_if(has_ended).is_some() {
+        let may_have_ended = self.shortage.lock().as_mut().is_some_and(has_ended);
+        // The free space does not reveal a quota or a lack of inodes. The probe can hang, so it runs without the lock.
+        let probe = reserve.dir.join(PROBE_FILE);
+        if may_have_ended && fs::write(&probe, [0; OVERHEAD_BYTES as usize]).and(fs::remove_file(&probe)).is_ok() {
+            *self.shortage.lock() = None;
             tracing::info!("the state directory's disk has space again");
         }
+        self.probe_after_error(&reserve.dir);
+        self.stalls.record_check();
     }
 
     /// Logs that a file was damaged and what was done about it, and keeps the message for the node's status.
@@ -199,6 +271,29 @@ mod tests {
             assert!(!disk.is_full());
         }
         assert_eq!(fs::metadata(dir.path().join(RESERVE_FILE)).unwrap().len(), RESERVE_BYTES_MIN);
+    }
+
+    #[test]
+    #[cfg(unix)]
+    fn input_output_error_is_a_problem_until_a_probe_succeeds() {
+        let dir = tempfile::tempdir().unwrap();
+        let failing_change = Arc::new(Mutex::new(Some(FileChange::Rename)));
+        let gate = Arc::clone(&failing_change);
+        let gated =
+            Disk::gated(
+                move |change, _| {
+                    if *gate.lock() == Some(change) { Err(io::Error::from_raw_os_error(5)) } else { Ok(()) }
+                },
+            );
+        let disk = StateDisk::new(gated, dir.path());
+        disk.replace(&dir.path().join("file"), b"").unwrap_err();
+        for expected in [Some(DiskFault::Failing), None] {
+            (0..=FULL_CHECKS_MIN).for_each(|_| disk.check());
+            disk.watch();
+            assert_eq!((disk.fault(), disk.is_full()), (expected, false));
+            assert_eq!(disk.problems().current().is_empty(), expected.is_none());
+            *failing_change.lock() = None;
+        }
     }
 
     #[test]
