@@ -7,7 +7,7 @@ use overlay_client::Client;
 use overlay_transport::cluster_key::ClusterKey;
 use overlay_transport::connector::{SharedConnector, Tcp};
 use overlay_transport::credential::{Credential, TOKEN_PREFIX};
-use overlay_transport::tls::TlsClient;
+use overlay_transport::tls::{DirectoryClient, TlsClient};
 
 use super::error::{CliError, Exit};
 
@@ -31,19 +31,18 @@ impl ClusterAccess {
         let Some(tls_dir) = tls_dir else {
             return Ok(ClusterAccess { connector: Arc::new(Tcp), credential: key.into() });
         };
-        let tls = match variable(CA_VARIABLE) {
-            Some(file) => TlsClient::new(Some(Path::new(&file))),
-            None => TlsClient::for_directory(tls_dir),
+        let connector: SharedConnector = match variable(CA_VARIABLE) {
+            Some(file) => Arc::new(TlsClient::new(Some(Path::new(&file))).map_err(|error| {
+                CliError::from_error(Exit::USAGE, &error).hint(format!("set {CA_VARIABLE} to the cluster's ca.crt"))
+            })?),
+            None => Arc::new(DirectoryClient(tls_dir.to_owned())),
         };
-        let tls = tls.map_err(|error| {
-            CliError::from_error(Exit::USAGE, &error).hint(format!("set {CA_VARIABLE} to the cluster's ca.crt"))
-        })?;
         let credential = variable(TOKEN_VARIABLE).map_or(Some(key.into()), |secret| Credential::token(secret.trim()));
         let credential = credential.ok_or_else(|| {
             let message = format!("{TOKEN_VARIABLE} is not a token: expected {TOKEN_PREFIX} and 64 hexadecimal digits");
             CliError::new(Exit::USAGE, message).hint("use the line that `overlay cluster token create` printed")
         })?;
-        Ok(ClusterAccess { connector: Arc::new(tls), credential })
+        Ok(ClusterAccess { connector, credential })
     }
 
     /// Returns a client that tries `addresses` in order. Call it within the runtime that drives its connections.

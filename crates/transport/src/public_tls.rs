@@ -17,9 +17,9 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::rustls::server::{ClientHello, ResolvesServerCert};
 use tokio_rustls::rustls::sign::CertifiedKey;
 use tokio_rustls::rustls::{self, ServerConfig};
-use yasna::{ASN1Result, BERReader};
 
 use crate::tls::provider;
+use crate::x509::Validity;
 
 const CHALLENGE_PROTOCOL: &[u8] = b"acme-tls/1";
 
@@ -52,35 +52,10 @@ impl PublicCertificate {
         let key = PrivateKeyDer::from_pem_slice(pem).map_err(|_| UnusableCertificate::Malformed)?;
         let chain = CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>().unwrap_or_default();
         let first = chain.first().ok_or(UnusableCertificate::Malformed)?;
-        let (not_before, not_after) = read_validity(first).map_err(|_| UnusableCertificate::Malformed)?;
+        let Validity { not_before, not_after } = Validity::read(first).ok_or(UnusableCertificate::Malformed)?;
         let key = Arc::new(CertifiedKey::from_der(chain, key, &provider())?);
         Ok(PublicCertificate { key, not_before, not_after })
     }
-}
-
-/// Reads the two times of a certificate (RFC 5280, 4.1), which rustls does not expose.
-fn read_validity(certificate: &[u8]) -> ASN1Result<(Duration, Duration)> {
-    let signed = read_element(certificate, 0)?;
-    // It follows the version, the serial number, the signature algorithm and the issuer.
-    let validity = read_element(&signed, 4)?;
-    let not_before = yasna::parse_der(&read_element(&validity, 0)?, read_time)?;
-    let not_after = yasna::parse_der(&read_element(&validity, 1)?, read_time)?;
-    Ok((not_before, not_after))
-}
-
-/// Returns the encoding of one element of a sequence, or no bytes if the sequence is shorter.
-fn read_element(sequence: &[u8], index: usize) -> ASN1Result<Vec<u8>> {
-    let elements = yasna::parse_der(sequence, |reader| reader.collect_sequence_of(|element| element.read_der()))?;
-    Ok(elements.into_iter().nth(index).unwrap_or_default())
-}
-
-fn read_time(reader: BERReader<'_, '_>) -> ASN1Result<Duration> {
-    let seconds = if reader.lookahead_tag()? == yasna::tags::TAG_UTCTIME {
-        reader.read_utctime()?.datetime().unix_timestamp()
-    } else {
-        reader.read_generalized_time()?.datetime().unix_timestamp()
-    };
-    Ok(Duration::from_secs(u64::try_from(seconds).unwrap_or(0)))
 }
 
 /// A public host name and its certificates, which can be replaced while a listener uses them.

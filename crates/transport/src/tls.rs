@@ -3,7 +3,6 @@
 //! Certificates identify servers only. Callers, including other nodes, send a [`crate::credential`] once they have
 //! verified the server.
 
-use std::convert::Infallible;
 use std::fmt::Display;
 use std::io::{self, ErrorKind, IoSlice};
 use std::net::SocketAddr;
@@ -13,8 +12,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use futures::FutureExt;
 use futures::future::{BoxFuture, TryMaybeDone, try_maybe_done};
-use futures::{FutureExt, TryStreamExt};
 use parking_lot::RwLock;
 use tokio::io::{AsyncRead, AsyncWrite, BufReader, ReadBuf};
 use tokio_rustls::rustls::client::WebPkiServerVerifier;
@@ -22,6 +21,8 @@ use tokio_rustls::rustls::client::danger::ServerCertVerifier;
 use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use tokio_rustls::rustls::server::{ResolvesServerCert, ResolvesServerCertUsingSni};
+use tokio_rustls::rustls::sign::{CertifiedKey, SingleCertAndKey};
 use tokio_rustls::rustls::{self, CertificateError, CipherSuite, ClientConfig, RootCertStore, ServerConfig};
 use tokio_rustls::server::TlsStream;
 use tokio_rustls::{Accept, TlsAcceptor, TlsConnector};
@@ -29,8 +30,10 @@ use tokio_rustls::{Accept, TlsAcceptor, TlsConnector};
 use crate::FRAME_BYTES_MAX;
 use crate::connection_limiter::ConnectionLimiter;
 use crate::connector::{Connection, Connector, Incoming, configure_socket, dial};
-use crate::listener::{Listener, accept_tcp, admit_connections, bind};
+use crate::listener::{Listener, bind, tcp_incoming};
+use crate::metered_socket::TLS_CONNECTION_BYTES;
 use crate::public_tls::{PublicName, extend_config};
+use crate::x509::Validity;
 
 /// The certificates of the authorities that sign node certificates. Without this file, the system's are trusted.
 pub const CA_FILE: &str = "ca.crt";
@@ -39,8 +42,6 @@ pub const CERTIFICATE_FILE: &str = "node.crt";
 /// The node's private key.
 pub const KEY_FILE: &str = "node.key";
 
-const DAY: Duration = Duration::from_secs(86_400);
-const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 /// rustls reads at most one 16 KiB record at a time, which would cost a system call each.
 const READ_BUFFER_BYTES: usize = 64 << 10;
 /// Fits an encrypted HTTP/2 frame of the maximum size, so that it is sent with one system call.
@@ -53,7 +54,7 @@ const WRITE_BUFFER_BYTES: usize = FRAME_BYTES_MAX as usize + 4096;
 const RECORD_BYTES_MAX: usize = 16_000;
 
 /// A certificate or key file that cannot be used.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, Clone, thiserror::Error)]
 #[error("cannot use {} for TLS: {problem}", path.display())]
 pub struct TlsError {
     path: PathBuf,
@@ -74,12 +75,18 @@ pub struct TlsClient {
 impl TlsClient {
     /// Trusts the authorities in a PEM file, or the system's if there is none.
     pub fn new(ca_file: Option<&Path>) -> Result<TlsClient, TlsError> {
+        match ca_file {
+            Some(path) => TlsClient::trusting(parse_certificates(&read_file(path), path)?, path),
+            None => {
+                let system = rustls_native_certs::load_native_certs().certs;
+                TlsClient::trusting(system, Path::new("the system's certificates"))
+            }
+        }
+    }
+
+    fn trusting(authorities: Vec<CertificateDer<'static>>, source: &Path) -> Result<TlsClient, TlsError> {
         let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(match ca_file {
-            Some(path) => read_certificates(path)?,
-            None => rustls_native_certs::load_native_certs().certs,
-        });
-        let source = ca_file.unwrap_or(Path::new("the system's certificates"));
+        roots.add_parsable_certificates(authorities);
         let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider()).build();
         let verifier = verifier.map_err(|error| unusable(source, error))?;
         let mut config = ClientConfig::builder_with_provider(provider())
@@ -96,14 +103,6 @@ impl TlsClient {
     pub fn without_alpn(mut self) -> TlsClient {
         Arc::make_mut(&mut self.config).alpn_protocols.clear();
         self
-    }
-
-    /// Trusts the [`CA_FILE`] of a certificate directory, if it has one.
-    pub fn for_directory(dir: &Path) -> Result<TlsClient, TlsError> {
-        let path = dir.join(CA_FILE);
-        // A broken link must be an error, and not a reason to trust other authorities.
-        let is_absent = path.symlink_metadata().is_err_and(|error| error.kind() == ErrorKind::NotFound);
-        TlsClient::new((!is_absent).then_some(&path))
     }
 }
 
@@ -127,27 +126,102 @@ impl Connector for TlsClient {
     }
 }
 
-/// A node's TLS listener and connector. Clones share the certificates.
-#[derive(Clone)]
+/// Opens TLS connections with the [`CA_FILE`] of a certificate directory, or with the system's authorities without it.
+///
+/// The file is read for each connection, so a command can start the node that repairs it, or use a Unix socket.
+pub struct DirectoryClient(pub PathBuf);
+
+impl Connector for DirectoryClient {
+    fn connect(&self, address: String) -> BoxFuture<'static, io::Result<Connection>> {
+        match directory_client(read_ca_file(&self.0).as_ref(), &self.0) {
+            Ok(client) => client.connect(address),
+            Err(error) => futures::future::err(io::Error::other(error)).boxed(),
+        }
+    }
+
+    fn is_encrypted(&self) -> bool {
+        true
+    }
+}
+
+/// The text of a file, or why it cannot be read.
+pub type FileContent = Result<String, ErrorKind>;
+
+/// The PEM files of a certificate directory. It does not implement `Debug`, because it has a private key.
+#[derive(Clone, PartialEq, Eq)]
+pub struct TlsFiles {
+    /// `None` if the system's authorities are trusted.
+    pub ca: Option<FileContent>,
+    pub certificate: FileContent,
+    pub key: FileContent,
+}
+
+impl TlsFiles {
+    /// Reads the files in `dir`.
+    pub fn read(dir: &Path) -> TlsFiles {
+        let certificate = read_file(&dir.join(CERTIFICATE_FILE));
+        TlsFiles { ca: read_ca_file(dir), certificate, key: read_file(&dir.join(KEY_FILE)) }
+    }
+}
+
+/// A certificate with its key, and the authorities that its node trusts.
+pub struct Identity {
+    pub validity: Validity,
+    acceptor: TlsAcceptor,
+    /// An error if the authorities reject the node's own certificate. They may be the wrong ones, so none is trusted.
+    client: Result<TlsClient, TlsError>,
+}
+
+impl Identity {
+    /// Parses the `files` of `dir`, for a node on `host` at the Unix time `now`.
+    ///
+    /// # Errors
+    /// Fails if the certificate or the key is malformed, or if they do not match.
+    pub fn new(files: &TlsFiles, dir: &Path, host: &str, now: Duration) -> Result<Identity, TlsError> {
+        let path = dir.join(CERTIFICATE_FILE);
+        let chain = parse_certificates(&files.certificate, &path)?;
+        let validity = Validity::read(&chain[0]).ok_or_else(|| unusable(&path, "expected an X.509 v3 certificate"))?;
+        let name = server_name(host).map_err(|error| unusable(&path, error))?;
+        let time = UnixTime::since_unix_epoch(now.max(validity.not_before).min(validity.not_after));
+        let mut client = directory_client(files.ca.as_ref(), dir);
+        if let Ok(TlsClient { verifier, .. }) = &client
+            && let Err(error) = verifier.verify_server_cert(&chain[0], &chain[1..], &name, &[], time)
+        {
+            client = Err(unusable(&path, format!("other nodes would reject it: {}", explain(&error))));
+        }
+        let path = dir.join(KEY_FILE);
+        let key = PrivateKeyDer::from_pem_slice(content_bytes(&files.key, &path)?);
+        // The parser's error may quote the file.
+        let key = key.map_err(|_| unusable(&path, "expected an unencrypted PEM key"))?;
+        let key = CertifiedKey::from_der(chain, key, &provider()).map_err(|error| unusable(&path, explain(&error)))?;
+        Ok(Identity { validity, acceptor: build_acceptor(Arc::new(SingleCertAndKey::from(key))), client })
+    }
+
+    /// Returns the period in which other nodes accept the certificate.
+    ///
+    /// # Errors
+    /// Fails if they would reject it for another reason than its dates.
+    pub fn verify(&self) -> Result<Validity, TlsError> {
+        self.client.as_ref().map(|_| self.validity).map_err(TlsError::clone)
+    }
+}
+
+/// Reads the files in `dir`, and [verifies](Identity::verify) them for a node on `host`.
+pub fn verify_directory(dir: &Path, host: &str) -> Result<Validity, TlsError> {
+    Identity::new(&TlsFiles::read(dir), dir, host, overlay_host::os::unix_time())?.verify()
+}
+
+/// A node's TLS listener and connector. Clones share the certificates. Handshakes fail until it has an [`Identity`].
+#[derive(Clone, Default)]
 pub struct NodeTls {
-    dir: PathBuf,
-    host: String,
-    current: Arc<RwLock<(TlsAcceptor, TlsClient)>>,
+    current: Arc<RwLock<Option<Identity>>>,
     public: Option<Arc<PublicName>>,
 }
 
 impl NodeTls {
-    /// Reads the PEM files in `dir`.
-    ///
-    /// # Errors
-    /// Fails unless the key matches the certificate, and other nodes would accept the certificate for `host`.
-    pub fn open(dir: &Path, host: &str) -> Result<NodeTls, TlsError> {
-        Ok(NodeTls {
-            dir: dir.to_owned(),
-            host: host.to_owned(),
-            current: Arc::new(RwLock::new(load(dir, host, Duration::ZERO)?)),
-            public: None,
-        })
+    /// Uses `identity` for new connections.
+    pub fn present(&self, identity: Identity) {
+        *self.current.write() = Some(identity);
     }
 
     /// Returns a listener that presents the certificates of `public` to clients that ask for that name.
@@ -155,51 +229,13 @@ impl NodeTls {
         NodeTls { public: Some(public), ..self.clone() }
     }
 
-    /// Returns a warning if the certificate in the directory will not be valid in 30 days.
-    pub fn renewal_warning(&self) -> Option<String> {
-        let path = self.dir.join(CERTIFICATE_FILE);
-        let is_due = load(&self.dir, &self.host, 30 * DAY).is_err();
-        is_due.then(|| format!("the TLS certificate {} will not be valid in 30 days", path.display()))
-    }
-
-    /// Logs the [`NodeTls::renewal_warning`] once a day.
-    pub async fn warn_before_expiry(self) -> Infallible {
-        loop {
-            self.renewal_warning().inspect(|warning| tracing::warn!("{warning}; renew it"));
-            tokio::time::sleep(DAY).await;
-        }
-    }
-
-    /// Uses changed files for new connections. Keeps the previous certificates while the files are unusable.
-    pub async fn reload_on_change(self) -> Infallible {
-        // `None` at first, because the files may have changed since `open`.
-        let mut loaded_files = None;
-        let mut last_problem = String::new();
-        loop {
-            let read = |name| tokio::fs::read(self.dir.join(name)).map(Result::ok);
-            let files = Some(futures::future::join_all([CA_FILE, CERTIFICATE_FILE, KEY_FILE].map(read)).await);
-            if files != loaded_files {
-                match load(&self.dir, &self.host, Duration::ZERO).map_err(|error| error.to_string()) {
-                    Ok(next) => {
-                        *self.current.write() = next;
-                        (loaded_files, last_problem) = (files, String::new());
-                        tracing::info!(dir = %self.dir.display(), "loaded the TLS certificates");
-                    }
-                    Err(problem) if problem == last_problem => {}
-                    Err(problem) => {
-                        tracing::warn!("{problem}; keeping the previous certificates");
-                        last_problem = problem;
-                    }
-                }
-            }
-            tokio::time::sleep(RELOAD_INTERVAL).await;
-        }
-    }
-
     /// Starts the server's side of a handshake. The caller must limit its duration.
     pub fn accept<S: AsyncRead + AsyncWrite + Unpin>(&self, stream: S) -> Accept<BufReader<S>> {
         let stream = BufReader::with_capacity(READ_BUFFER_BYTES, stream);
-        let mut acceptor = self.current.read().0.clone();
+        let mut acceptor = match &*self.current.read() {
+            Some(identity) => identity.acceptor.clone(),
+            None => build_acceptor(Arc::new(ResolvesServerCertUsingSni::new())),
+        };
         if let Some(public) = &self.public {
             acceptor = TlsAcceptor::from(Arc::new(extend_config(acceptor.config(), public)));
         }
@@ -209,7 +245,10 @@ impl NodeTls {
 
 impl Connector for NodeTls {
     fn connect(&self, address: String) -> BoxFuture<'static, io::Result<Connection>> {
-        self.current.read().1.connect(address)
+        match self.current.read().as_ref().map(|identity| &identity.client) {
+            Some(Ok(client)) => client.connect(address),
+            _ => futures::future::err(io::Error::other("this node's TLS files are unusable; see its log")).boxed(),
+        }
     }
 
     fn is_encrypted(&self) -> bool {
@@ -227,37 +266,22 @@ impl Listener for NodeTls {
         Box::pin(async move {
             let listener = bind(&address).await?;
             let bound = listener.local_addr()?;
-            let encrypt = move |(socket, caller)| (DeferredHandshake(try_maybe_done(tls.accept(socket))), caller);
-            Ok((bound, admit_connections(accept_tcp(listener).map_ok(encrypt), limiter)))
+            let encrypt = move |socket| DeferredHandshake(try_maybe_done(tls.accept(socket)));
+            Ok((bound, tcp_incoming(listener, limiter, TLS_CONNECTION_BYTES, encrypt)))
         })
     }
 }
 
-/// Reads the files, and verifies that they are still valid after `margin`.
-fn load(dir: &Path, host: &str, margin: Duration) -> Result<(TlsAcceptor, TlsClient), TlsError> {
-    let certificate_path = dir.join(CERTIFICATE_FILE);
-    let key_path = dir.join(KEY_FILE);
-    let chain = read_certificates(&certificate_path)?;
-    let client = TlsClient::for_directory(dir)?;
-    let name = server_name(host).map_err(|error| unusable(&certificate_path, error))?;
-    let time = UnixTime::since_unix_epoch(Duration::from_secs(UnixTime::now().as_secs()) + margin);
-    let verified = client.verifier.verify_server_cert(&chain[0], &chain[1..], &name, &[], time);
-    verified
-        .map_err(|error| unusable(&certificate_path, format!("other nodes would reject it: {}", explain(&error))))?;
-    let key = std::fs::read(&key_path).map_err(|error| unusable(&key_path, error))?;
-    // The parser's error may quote the file.
-    let key =
-        PrivateKeyDer::from_pem_slice(&key).map_err(|_| unusable(&key_path, "expected an unencrypted PEM key"))?;
+fn build_acceptor(resolver: Arc<dyn ResolvesServerCert>) -> TlsAcceptor {
     let mut config = ServerConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
         .expect("ring supports TLS 1.2 and 1.3")
         .with_no_client_auth()
-        .with_single_cert(chain, key)
-        .map_err(|error| unusable(&key_path, explain(&error)))?;
+        .with_cert_resolver(resolver);
     config.alpn_protocols = ["h2", "http/1.1", "postgresql"].map(Vec::from).into();
     config.ignore_client_order = true;
     config.max_fragment_size = Some(RECORD_BYTES_MAX);
-    Ok((TlsAcceptor::from(Arc::new(config)), client))
+    TlsAcceptor::from(Arc::new(config))
 }
 
 /// Describes the common mistakes, which rustls reports only by name.
@@ -273,10 +297,36 @@ fn explain(error: &rustls::Error) -> String {
     }
 }
 
-/// Reads at least one certificate.
-fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let text = std::fs::read(path).map_err(|error| unusable(path, error))?;
-    let certificates = CertificateDer::pem_slice_iter(&text).collect::<Result<Vec<_>, _>>().ok();
+fn read_file(path: &Path) -> FileContent {
+    let bytes = std::fs::read(path).map_err(|error| error.kind())?;
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
+}
+
+fn read_ca_file(dir: &Path) -> Option<FileContent> {
+    let path = dir.join(CA_FILE);
+    // A broken link must be an error, and not a reason to trust other authorities.
+    let is_absent = path.symlink_metadata().is_err_and(|error| error.kind() == ErrorKind::NotFound);
+    (!is_absent).then(|| read_file(&path))
+}
+
+fn directory_client(ca: Option<&FileContent>, dir: &Path) -> Result<TlsClient, TlsError> {
+    let Some(content) = ca else { return TlsClient::new(None) };
+    let path = dir.join(CA_FILE);
+    TlsClient::trusting(parse_certificates(content, &path)?, &path)
+}
+
+fn content_bytes<'a>(content: &'a FileContent, path: &Path) -> Result<&'a [u8], TlsError> {
+    match content {
+        Ok(text) => Ok(text.as_bytes()),
+        Err(ErrorKind::NotFound) => Err(unusable(path, "the file does not exist")),
+        Err(kind) => Err(unusable(path, format!("the file cannot be read: {kind}"))),
+    }
+}
+
+/// Parses at least one certificate.
+fn parse_certificates(content: &FileContent, path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+    let text = content_bytes(content, path)?;
+    let certificates = CertificateDer::pem_slice_iter(text).collect::<Result<Vec<_>, _>>().ok();
     certificates.filter(|found| !found.is_empty()).ok_or_else(|| unusable(path, "expected PEM certificates"))
 }
 

@@ -15,7 +15,7 @@ use overlay_node::check_not_running;
 use overlay_node::members::retirement::{RetiredDirectory, restore_replicas};
 use overlay_transport::cluster_key::ClusterKey;
 use overlay_transport::services::{JoinAcceptance, JoinApplication};
-use overlay_transport::tls::NodeTls;
+use overlay_transport::tls::verify_directory;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::cli::access::{ClusterAccess, TLS_SCHEME};
@@ -85,7 +85,12 @@ pub fn join(arguments: &NodeArgs, invitation: Option<&str>) -> Result<(Config, N
             // Checked before the node becomes a member and its token is used up.
             let hint =
                 format!("run `overlay cluster tls init {}` on the first host, or change --advertise", address.host);
-            NodeTls::open(dir, &address.host).map_err(|error| CliError::from_error(Exit::USAGE, &error).hint(hint))?;
+            let validity = verify_directory(dir, &address.host)
+                .map_err(|error| CliError::from_error(Exit::USAGE, &error).hint(hint.clone()))?;
+            if previous.is_none() && !validity.contains(overlay_host::os::unix_time()) {
+                let message = format!("the certificate in {} is not valid at this machine's date", dir.display());
+                return Err(CliError::new(Exit::USAGE, message).hint(hint));
+            }
         }
         let application = JoinApplication {
             id: previous.as_ref().map(|record| record.id.clone()),

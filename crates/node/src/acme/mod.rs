@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use overlay_config::AcmeConfig;
 use overlay_host::os;
+use overlay_runtime::problems::{ProblemKind, Problems};
 use overlay_transport::public_tls::{PublicCertificate, PublicName};
 use tokio::time::sleep;
 
@@ -50,12 +51,13 @@ impl Renewer {
     }
 
     /// Orders a certificate whenever there is none, or two thirds of its lifetime have passed.
-    pub async fn run(self) -> Infallible {
+    pub async fn run(self, problems: Arc<Problems>) -> Infallible {
         let mut failures = 0;
         loop {
             if let Some(PublicCertificate { not_before, not_after, .. }) = self.name.certificate() {
                 let remaining = time_until_renewal(not_before, not_after, os::unix_time());
                 if !remaining.is_zero() {
+                    problems.clear(ProblemKind::Certificate, &self.config.host);
                     sleep(remaining.min(CLOCK_INTERVAL)).await;
                     continue;
                 }
@@ -63,12 +65,13 @@ impl Renewer {
             let delay = match self.renew().await {
                 Ok(PublicCertificate { not_before, not_after, .. }) => {
                     failures = 0;
+                    problems.clear(ProblemKind::Certificate, &self.config.host);
                     pause_after_order(not_before, not_after, os::unix_time())
                 }
                 Err(error) => {
                     let delay = retry_delay(failures);
                     failures += 1;
-                    self.report(&error, delay);
+                    self.report(&error, delay, &problems);
                     delay
                 }
             };
@@ -89,11 +92,13 @@ impl Renewer {
         Ok(certificate)
     }
 
-    /// Logs a failure, and records it for `init` and `doctor`.
-    fn report(&self, error: &OrderError, delay: Duration) {
+    /// Logs and raises a failure, and records it for `init` and `doctor`.
+    fn report(&self, error: &OrderError, delay: Duration, problems: &Problems) {
         let message = format!("cannot obtain a certificate for {}: {error}", self.config.host);
         let hint = error.hint(&self.config);
         tracing::warn!(retry_in_s = delay.as_secs(), "{message}; {hint}");
+        let remedy = format!("The node retries. If this persists: {hint}.");
+        problems.raise(ProblemKind::Certificate, &self.config.host, format!("The node {message}."), remedy);
         if let Err(error) = self.store.write_failure(&AcmeFailure { message, hint }) {
             tracing::warn!(%error, "cannot record the failure");
         }
