@@ -53,7 +53,7 @@ from nodes import Cluster, spread, timed
 
 # Importing `nodes` has added `tests/` to the path.
 import influx
-from launcher import wait_until
+from launcher import memory_cgroup
 
 SECTIONS = ["views", "neighbours", "plain", "small", "history", "cost"]
 SMALL_MIB = 512
@@ -351,25 +351,6 @@ class Benchmark:
         print_header("Cost", ["Overlay", "the previous build"])
         for task, values in times.items():
             print_times(task, values)
-
-
-@contextlib.contextmanager
-def memory_cgroup(bytes_max):
-    """Yields the directory of a new cgroup of version 1 or 2, or `None` if this user cannot create one."""
-    for root, limit in [("/sys/fs/cgroup/memory", "memory.limit_in_bytes"), ("/sys/fs/cgroup", "memory.max")]:
-        if not os.access(f"{root}/cgroup.procs", os.W_OK):
-            continue
-        group = Path(root, f"overlay-bench-{os.getpid()}")
-        group.mkdir()
-        try:
-            if (group / limit).exists():
-                (group / limit).write_text(str(bytes_max))
-                yield group
-                return
-        finally:
-            wait_until(lambda: not (group / "cgroup.procs").read_text())
-            group.rmdir()
-    yield None
 
 
 def print_header(title, systems):

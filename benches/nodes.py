@@ -66,8 +66,7 @@ class Cluster(launcher.Cluster):
 
     def cpu_s(self):
         """Returns the CPU time of all nodes in seconds."""
-        # Python lacks clock_getcpuclockid(3), and /proc counts only in ticks of 10 ms.
-        return sum(time.clock_gettime(~int(pid.split()[0]) << 3 | 2) for pid in self.states("pid"))
+        return sum(process_cpu_s(int(pid.split()[0])) for pid in self.states("pid"))
 
     def wait_until_compacted(self):
         """Waits until no table has partitions that await compaction."""
@@ -80,6 +79,12 @@ class Cluster(launcher.Cluster):
         # The metric changes only after a whole group of partitions is loaded, which can take longer than the pause.
         while before != (before := (self.metric("data_bytes_held"), self.resident() >> 23)):
             time.sleep(5)
+
+
+def process_cpu_s(pid):
+    """Returns the CPU time of a process in seconds."""
+    # Python lacks clock_getcpuclockid(3), and /proc counts only in ticks of 10 ms.
+    return time.clock_gettime(~pid << 3 | 2)
 
 
 def dataset_config(shipped, dataset, **settings):

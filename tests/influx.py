@@ -46,9 +46,13 @@ def serving(command, directory, ready, **variables):
 class InfluxDB(contextlib.ExitStack):
     """A server on a free port with the empty database `DATABASE`. As by default, it syncs every write."""
 
+    def __init__(self, parent_directory=None):
+        super().__init__()
+        self.parent_directory = parent_directory
+
     def __enter__(self):
         with contextlib.ExitStack() as stack:
-            self.directory = stack.enter_context(tempfile.TemporaryDirectory(prefix="overlay-influxdb-"))
+            self.directory = stack.enter_context(tempfile.TemporaryDirectory(prefix="overlay-influxdb-", dir=self.parent_directory))
             self.process = stack.enter_context(contextlib.ExitStack())
             self.restart()
             self.query(f"CREATE DATABASE {DATABASE}")

@@ -178,10 +178,10 @@ def cause_conditions(cluster):
     yield "a line is rejected", ["OverlayLinesRejected"]
 
     leader = '{job="overlay",instance="A",node="A"}'
-    cluster.forged = {f"overlay_tail_age_seconds{leader}": 1801, f"overlay_tail_bytes{leader}": 128 << 20}
+    cluster.forged = {f"overlay_tail_age_seconds{leader}": 4801, f"overlay_tail_bytes{leader}": 128 << 20}
     yield "the tail is old", ["OverlayTailOld"]
 
-    cluster.forged = {f"overlay_tail_age_seconds{leader}": 1800, f"overlay_tail_bytes{leader}": 129 << 20}
+    cluster.forged = {f"overlay_tail_age_seconds{leader}": 4800, f"overlay_tail_bytes{leader}": 129 << 20}
     yield "the tail is large", ["OverlayTailLarge"]
 
     cluster.forged = {}

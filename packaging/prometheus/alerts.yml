@@ -97,9 +97,9 @@ groups:
           summary: "{{ $labels.job }} has rejected about {{ $value | humanize }} lines of line protocol in 10 minutes."
           description: The responses list the lines and the reasons. Read the client's log, or send its lines with curl.
 
-      # The tail is normally written to partitions within ten minutes.
+      # The tail is normally written to partitions within an hour.
       - alert: OverlayTailOld
-        expr: max by (job) (overlay_tail_age_seconds) > 1800
+        expr: max by (job) (overlay_tail_age_seconds) > 4800
         for: 5m
         labels:
           severity: warning

@@ -26,6 +26,8 @@ const TOKEN_LIFETIME: Duration = Duration::from_secs(3600);
 /// The maximum number of unused tokens. Issuing another one evicts the oldest.
 const TOKENS_MAX: usize = 100;
 const WATCH_INTERVAL: Duration = Duration::from_millis(250);
+/// A single node watches only for pauses.
+const LONE_WATCH_INTERVAL: Duration = Duration::from_secs(1);
 /// The longest gap between two checks that does not count as a pause. Neighbours drop a silent link after 4 s.
 const PAUSE_MAX: Duration = Duration::from_secs(3);
 
@@ -87,7 +89,8 @@ impl JoinTokens {
     /// Checks for pauses and returning members until the node stops.
     pub async fn watch(self: Arc<Self>) -> Infallible {
         loop {
-            tokio::time::sleep(WATCH_INTERVAL).await;
+            let interval = if self.node.membership.is_alone() { LONE_WATCH_INTERVAL } else { WATCH_INTERVAL };
+            tokio::time::sleep(interval).await;
             drop(self.lock_and_prune());
         }
     }

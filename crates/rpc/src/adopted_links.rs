@@ -23,6 +23,8 @@ use crate::peer_link::PeerLinks;
 
 /// How often a node checks whether it is cut off from the Leader.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// The same for a single node, which only waits for others to join.
+const LONE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A node's dynamic links, whichever end opened them. There is at most one per member.
 pub struct AdoptedLinks {
@@ -131,6 +133,9 @@ pub async fn run_adoption(adopted_links: Weak<AdoptedLinks>, membership: Arc<Mem
     let mut ticks = periodic(CHECK_INTERVAL);
     loop {
         ticks.tick().await;
+        if membership.is_alone() {
+            ticks.reset_after(LONE_CHECK_INTERVAL);
+        }
         let Some(adopted_links) = adopted_links.upgrade() else { return };
         adoption.set_candidates(adoption_candidates(&membership), clock());
         if let Some(peer) = adoption.adopted().cloned()

@@ -47,6 +47,7 @@ use overlay_scheduler::guarded_state::GuardedState;
 use overlay_scheduler::meter::Meter;
 use overlay_transport::cluster_key::ClusterKey;
 use tokio::runtime::Handle;
+use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
 use super::core_monitor::CoreMonitor;
@@ -86,6 +87,8 @@ pub struct QueryRunner {
     /// The directory to which sorts and groupings spill.
     pub operator_spill: Arc<SpillDirectory>,
     pub memory: MemoryMonitor,
+    /// Notified when a query starts, so that an idle node resumes its frequent checks.
+    pub has_started: Notify,
     pub(crate) cache: Option<Arc<HostCache>>,
     /// Executes the statements that write. It needs `billing`, so it is created later.
     pub(crate) tables: OnceLock<Arc<TableApi>>,
@@ -120,6 +123,7 @@ impl QueryRunner {
                 return;
             };
             self.cores.record_query_start();
+            self.has_started.notify_one();
             let runner = Arc::clone(self);
             let spec = self.registry().spec(id);
             let is_sql_query =
@@ -394,6 +398,12 @@ impl QueryRunner {
         if membership.is_leader() && membership.holds_lease() {
             cache.writer.confirm_version(|| self.planner.tails.snapshot(true).data_version());
         }
+    }
+
+    /// Returns whether this node has no work, and no other member that could give it some.
+    pub fn is_idle_and_alone(&self) -> bool {
+        let has_queries = self.registry().load() != (0, 0);
+        !has_queries && self.pool().load() == (0, 0) && self.node.membership.is_alone()
     }
 
     /// Expires overdue queries and results. Must be called several times per second.

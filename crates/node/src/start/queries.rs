@@ -39,6 +39,8 @@ use crate::write::queues::Queues;
 
 /// The interval between checks for overdue queries.
 const EXPIRE_INTERVAL: Duration = Duration::from_millis(100);
+/// The same on a single node without work, which would otherwise spend most of its CPU time on waking up.
+const IDLE_EXPIRE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Builds the query runner, with its threads and spill directories.
 pub fn runner(
@@ -121,6 +123,7 @@ pub fn runner(
         cores,
         billing,
         cache,
+        has_started: Default::default(),
         tables: Default::default(),
     };
     node.membership.set_strategies(runner.own_strategies());
@@ -159,6 +162,10 @@ pub fn spawn_tasks(tasks: &mut Tasks, runner: &Arc<QueryRunner>, limiter: Arc<Co
             maintainer.expire();
             maintainer.maintain_cache();
             maintainer.node.report_omitted_lines(false);
+            // The readers of the host cache rely on frequent confirmations of its version.
+            if maintainer.cache.is_none() && maintainer.is_idle_and_alone() {
+                let _ = tokio::time::timeout(IDLE_EXPIRE_INTERVAL, maintainer.has_started.notified()).await;
+            }
         }
     });
     let starter = Arc::clone(runner);

@@ -27,8 +27,13 @@ use crate::replicas::uploads::to_failure;
 use crate::write::workspace::Workspace;
 use crate::write::writer::TableWriter;
 
-/// The number of rows up to which a partition is absorbed by any append. Rewriting it takes about 0.1 s.
+/// The number of rows up to which a partition is absorbed by an import. Rewriting it takes about 0.1 s.
 pub const SMALL_PARTITION_ROWS: u64 = 1 << 17;
+/// The same for a flush, which recurs for years. The files and syncs of a further partition cost about as many bytes.
+pub const TINY_PARTITION_ROWS: u64 = 1 << 12;
+/// Incoming rows also absorb a small partition of up to this many times their number. A range therefore has at most
+/// four small partitions.
+const TIER_FACTOR: u64 = 4;
 /// The maximum number of values after absorbing, counting the nulls in columns that the older rows lack.
 const ABSORBED_CELLS_MAX: u64 = 32 << 20;
 
@@ -44,6 +49,8 @@ pub struct Rewriter<'a> {
     pub unstated: UnstatedColumns,
     /// See [`Upsert::with_fixed_columns`].
     pub fixed_columns: Vec<usize>,
+    /// The number of rows up to which a partition is absorbed, however few arrive.
+    pub always_absorbed_rows: u64,
     workspace: &'a Workspace<'a>,
     /// The team to bill, instead of that of each partition.
     billed_team: Option<&'a Team>,
@@ -64,6 +71,7 @@ impl<'a> Rewriter<'a> {
             match_columns,
             unstated,
             fixed_columns: Vec::new(),
+            always_absorbed_rows: SMALL_PARTITION_ROWS,
             workspace,
             billed_team,
         }
@@ -78,7 +86,8 @@ impl<'a> Rewriter<'a> {
         starts(existing).zip(starts(incoming)).is_none_or(|(a, b)| a.0 <= b.1 && b.0 <= a.1)
     }
 
-    fn may_match(&self, columns: &[usize], existing: &TablePartition, incoming: &TablePartition) -> bool {
+    /// Returns `false` if the statistics prove that no rows of the partitions agree in `columns`.
+    pub fn may_match(&self, columns: &[usize], existing: &TablePartition, incoming: &TablePartition) -> bool {
         let stats = existing.metadata.stats.as_ref().zip(incoming.metadata.stats.as_ref());
         !columns.is_empty() && stats.is_none_or(|(a, b)| a.may_overlap(b, self.schema, columns))
     }
@@ -169,7 +178,8 @@ impl<'a> Rewriter<'a> {
         let mut candidates: Vec<usize> = (0..partitions.len()).collect();
         candidates
             .retain(|index| is_in_range(&partitions[*index]) && !untouched.contains(&partitions[*index].metadata.id));
-        let count = absorbed_count(self.schema, &incoming, candidates.iter().map(|index| &partitions[*index]));
+        let ascending = candidates.iter().map(|index| &partitions[*index]);
+        let count = absorbed_count(self.schema, self.always_absorbed_rows, &incoming, ascending);
         let absorbed = candidates[..count].to_vec();
         let mut updated = candidates[count..].to_vec();
         updated.retain(|index| self.may_match(&self.match_columns, &partitions[*index], &incoming));
@@ -347,13 +357,14 @@ pub fn count_rows(partitions: &[TablePartition]) -> u64 {
 /// within half of the limits of a partition, so that partitions of about the intended size are left alone.
 fn absorbed_count<'a>(
     schema: &TableSchema,
+    always_absorbed_rows: u64,
     incoming: &TablePartition,
     ascending: impl Iterator<Item = &'a TablePartition>,
 ) -> usize {
     let mut rows = incoming.rows();
     let mut bytes = incoming.metadata.csv_bytes;
     let is_absorbed = |existing: &&TablePartition| {
-        let is_small = existing.rows() <= rows.max(SMALL_PARTITION_ROWS);
+        let is_small = existing.rows() <= absorbed_rows_max(rows, always_absorbed_rows);
         (rows, bytes) = (rows + existing.rows(), bytes + existing.metadata.csv_bytes);
         let cells = rows * schema.columns.len() as u64;
         is_small
@@ -362,4 +373,32 @@ fn absorbed_count<'a>(
             && bytes <= PARTITION_BYTES_MAX as u64
     };
     ascending.take_while(is_absorbed).count()
+}
+
+/// Returns the number of rows in the largest partition that `rows` incoming rows absorb.
+fn absorbed_rows_max(rows: u64, always_absorbed_rows: u64) -> u64 {
+    (rows * TIER_FACTOR).min(SMALL_PARTITION_ROWS).max(always_absorbed_rows).max(rows)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_month_of_hourly_flushes_leaves_few_small_partitions_and_rewrites_each_row_a_few_times() {
+        for flushed in [300, 900, 4000, 30_000] {
+            let mut descending: Vec<u64> = Vec::new();
+            let mut written = 0;
+            for _ in 0..720 {
+                let mut rows = flushed;
+                while let Some(last) = descending.pop_if(|last| *last <= absorbed_rows_max(rows, TINY_PARTITION_ROWS)) {
+                    rows += last;
+                }
+                descending.push(rows);
+                written += rows;
+                assert!(descending.iter().filter(|rows| **rows <= SMALL_PARTITION_ROWS).count() <= 4);
+            }
+            assert!(written < 20 * 720 * flushed, "{written} rows for flushes of {flushed}");
+        }
+    }
 }

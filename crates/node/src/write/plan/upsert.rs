@@ -13,7 +13,7 @@ use overlay_core::{Date, DateRange, PartitionId, TableSchema};
 use overlay_transport::principal::Principal;
 use overlay_transport::services::TableWrite;
 
-use super::rewriter::{Rewriter, SMALL_PARTITION_ROWS, count_rows, ids};
+use super::rewriter::{Rewriter, SMALL_PARTITION_ROWS, TINY_PARTITION_ROWS, count_rows, ids};
 use crate::write::permissions::{check_effect, check_upload_name, permitted_schema, replacing_schema};
 use crate::write::transaction::{Plan, Transaction};
 use crate::write::workspace::Workspace;
@@ -23,7 +23,7 @@ use crate::write::writer::TableWriter;
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Keys<'a> {
     MayExist,
-    /// Only these partitions may have some, so the write needs no others.
+    /// The rows are those of a flush. Only these partitions may have some of the keys, so it needs no others.
     OnlyIn(&'a BTreeSet<PartitionId>),
 }
 
@@ -60,6 +60,9 @@ pub async fn plan<'a>(
     let is_repeated = !schema.has_unique_key && has_sources(writer, entry.filter(|_| !request.replace), request)?;
     let mut rewriter = rewriter_for(&transaction.workspace, &schema, request);
     rewriter.match_columns.retain(|_| keys != Keys::OnlyIn(&BTreeSet::new()));
+    if keys != Keys::MayExist {
+        rewriter.always_absorbed_rows = TINY_PARTITION_ROWS;
+    }
     let mut incoming = incoming_partitions(writer, request)?;
     if !schema.extends(&request.schema) {
         rewriter.widen(&mut incoming).await?;
@@ -90,6 +93,12 @@ pub async fn plan<'a>(
             incoming = rewriter.combine_incoming(version, existing, incoming).await?;
         }
         let mut partitions = existing.to_vec();
+        for lost in existing.iter().filter(|partition| writer.is_lost(&partition.metadata.id)) {
+            if !incoming.iter().any(|new| rewriter.may_match(&rewriter.match_columns, lost, new)) {
+                untouched.insert(lost.metadata.id);
+                unavailable.insert(lost.metadata.id);
+            }
+        }
         if let Keys::OnlyIn(needed) = keys {
             let others = existing.iter().filter(|partition| !needed.contains(&partition.metadata.id));
             unavailable.extend(ids(others.clone()).into_iter().filter(|id| !writer.has_intact_partition(id)));

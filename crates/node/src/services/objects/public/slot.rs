@@ -76,6 +76,13 @@ impl<T: Send + Sync + 'static> Slot<T> {
         task.await.ok().flatten().ok_or_else(unavailable)
     }
 
+    /// Returns the cached value, even if it has expired, provided that it has `version` and is younger than `age_max`.
+    pub(super) fn recent(&self, version: Version, age_max: Duration) -> Option<Arc<T>> {
+        let locked = self.entry.lock();
+        let entry = locked.as_ref()?;
+        if entry.version == version && entry.started.elapsed() < age_max { entry.value.clone() } else { None }
+    }
+
     /// Returns the cached outcome, unless it expired more than `grace` ago or may lack an edit that preceded a request.
     fn usable(&self, version: Version, arrived: Instant, grace: Duration) -> Option<Result<Arc<T>, Failure>> {
         let locked = self.entry.lock();
@@ -159,6 +166,17 @@ mod tests {
         for pair in starts.windows(2) {
             assert!(pair[1] >= pair[0] + 2 * STATEMENT_TIME);
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_recent_value_outlasts_its_lifetime_but_not_an_edit() {
+        let slot = Slot::new(GRACE);
+        visit(&slot, Duration::ZERO, 0).await;
+        sleep(2 * LIFETIME).await;
+        let [same, edited] = [0_u64, 1].map(|edits| blake3::hash(&edits.to_le_bytes()));
+        assert!(slot.recent(same, 3 * LIFETIME).is_some());
+        assert!(slot.recent(same, 2 * LIFETIME).is_none());
+        assert!(slot.recent(edited, 3 * LIFETIME).is_none());
     }
 
     #[tokio::test(start_paused = true)]

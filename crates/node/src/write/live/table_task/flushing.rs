@@ -8,11 +8,12 @@ use overlay_core::api::reason::Reason;
 use overlay_core::memory;
 use tokio::time::Instant;
 
-use super::{FLUSH_AGE, TableTask};
+use super::TableTask;
 use crate::write::live::classify::TIME_RANGES_MAX;
 use crate::write::live::commits::{self, Flush};
 use crate::write::live::propagate_panic;
 use crate::write::live::tail::Segment;
+use crate::write::plan::rewriter::TINY_PARTITION_ROWS;
 
 /// A segment is flushed at this many rows, which is the intended size of a partition.
 const FLUSH_ROWS: usize = 1 << 20;
@@ -24,13 +25,25 @@ const ALL_FLUSH_BYTES_MAX: usize = 128 << 20;
 /// A segment is flushed when it has rows in this many time ranges.
 const FLUSH_TIME_RANGES: usize = TIME_RANGES_MAX / 4;
 const FLUSH_RETRY_DELAY: Duration = Duration::from_secs(5);
+/// A segment is flushed at this age.
+const FLUSH_AGE: Duration = Duration::from_secs(600);
+/// One with fewer than [`TINY_PARTITION_ROWS`] waits longer, because its flush writes far more than its rows.
+const TINY_FLUSH_AGE: Duration = Duration::from_secs(3600);
+
+impl Segment {
+    /// Returns the time until the segment is flushed for its age, unless it grows.
+    pub(super) fn time_until_flush(&self) -> Duration {
+        let age_max = if (self.rows() as u64) < TINY_PARTITION_ROWS { TINY_FLUSH_AGE } else { FLUSH_AGE };
+        age_max.saturating_sub(self.created_at.elapsed())
+    }
+}
 
 impl TableTask {
     /// Starts flushing in the background, if that is due and no flush is running.
     pub(super) fn flush_if_due(&mut self) {
         let Some(log) = &self.log else { return };
         let is_due = |oldest: &Segment| {
-            Some(oldest.number) != log.current || self.fill(oldest) >= 1 || oldest.created_at.elapsed() >= FLUSH_AGE
+            Some(oldest.number) != log.current || self.fill(oldest) >= 1 || oldest.time_until_flush().is_zero()
         };
         if self.background_flush.is_empty()
             && Instant::now() >= self.next_flush_at
@@ -141,5 +154,17 @@ impl TableTask {
 
     fn flush_bytes(&self) -> usize {
         memory::scaled(FLUSH_BYTES_MAX.min(ALL_FLUSH_BYTES_MAX / self.tails.count().max(1)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn tiny_segment_is_due_after_an_hour() {
+        let segment = Segment::new(0);
+        tokio::time::advance(Duration::from_secs(3599)).await;
+        assert_eq!(segment.time_until_flush(), Duration::from_secs(1));
     }
 }
