@@ -10,7 +10,7 @@ from collections import Counter
 from datetime import UTC, datetime
 
 import pytest
-from launcher import PROJECT, wait_until
+from launcher import PROJECT, Cluster, linked_config, wait_until
 
 from .harness import Mosquitto, add_device, count, mosquitto_pub, paho_client, publish_all, refusals, running, select, size
 
@@ -105,7 +105,29 @@ def test_publishers_need_a_valid_token_of_a_device(cluster):
     assert numbers(cluster, "published") == [1, 2, 3, 4, 5]
 
 
-def test_subscription_skips_retained_and_oversized_messages(cluster, tmp_path):
+def test_backlog_and_retained_message_without_a_time_are_kept_but_not_measured(tmp_path):
+    topic = "airgradient/readings/a"
+    node = Cluster(linked_config("A", replicas=1))
+    with Mosquitto(tmp_path) as broker, paho_client(broker.address) as client:
+        assert mosquitto_pub(broker.address, topic, '{"pm02": 99}', "-r") == 0
+        with node:
+            add_device(node, "airgradient", "park", "--broker", broker.url(), "--topic", topic)
+            wait_until(lambda: count(node, "air") == 1)
+        publish_all(client, [(topic, json.dumps({"pm02": value})) for value in range(100, 200)])
+
+        def is_measured():
+            publish_all(client, [(topic, '{"pm02": 5}')])
+            return select(node, "SELECT 1 AS one FROM air_hourly")
+
+        with node:
+            # A pause of three seconds ends the backlog.
+            wait_until(is_measured, 60, interval=3.5)
+            assert select(node, "SELECT max(value) AS peak FROM air_hourly") == [{"peak": 5}]
+            kept = select(node, "SELECT _undated FROM air WHERE _undated IS NOT NULL")
+            assert {json.loads(row["_undated"])["pm25_atm"] for row in kept} - {5} == set(range(99, 200))
+
+
+def test_subscription_dates_retained_messages_and_skips_oversized_ones(cluster, tmp_path):
     # A message that is not acknowledged blocks all later ones.
     with Mosquitto(tmp_path, "max_inflight_messages 1") as broker:
         assert mosquitto_pub(broker.address, TOPIC, reading(0), "-r") == 0
@@ -115,7 +137,7 @@ def test_subscription_skips_retained_and_oversized_messages(cluster, tmp_path):
         for body in [reading(1), reading(90) + " " * 3_000_000, "{", reading(1), reading(2)]:
             assert mosquitto_pub(broker.address, TOPIC, body, "-r") == 0
         wait_until(lambda: 2 in numbers(cluster, "subscribed"))
-        assert numbers(cluster, "subscribed") == [1, 2]
+        assert numbers(cluster, "subscribed") == [0, 1, 2]
         [malformed, oversized] = refusals(cluster, "house")
         assert "not a JSON object" in malformed["message"]
         assert "more than 65536 bytes" in oversized["message"] and oversized["count"] == 1

@@ -7,7 +7,9 @@ use overlay_core::declaration::HOLD_COLUMN;
 use crate::instrument::{Binding, Instrument};
 use crate::mapping::{Mapping, Rule};
 use crate::message::{self, Entries, Message, MessageError};
-use crate::{OTHER_COLUMN, POSITION_COLUMNS, SENDER_COLUMN, SITE_TAG, STATUS_COLUMN, UNCORRECTED_COLUMN};
+use crate::{
+    OTHER_COLUMN, POSITION_COLUMNS, SENDER_COLUMN, SITE_TAG, STATUS_COLUMN, UNCORRECTED_COLUMN, UNDATED_COLUMN,
+};
 
 /// The maximum length of the ID of a site.
 pub const SITE_BYTES_MAX: usize = 256;
@@ -23,6 +25,11 @@ pub struct Readings<'a> {
     sender: Option<String>,
     /// The entries of the message itself, followed by the readings in its lists.
     entries: Vec<Entries>,
+    received_ns: i64,
+    /// Whether the arrival says nothing about the age of a reading. One without a time then fills no measured column.
+    pub is_replayed: bool,
+    /// Whether the stated times say nothing about it either.
+    pub has_wrong_clock: bool,
 }
 
 impl Mapping {
@@ -38,11 +45,30 @@ impl Mapping {
         let own_site = entries[0].text(&self.site).or_else(|| self.topic.group(message.topic, "site"));
         let sender = if self.is_gateway && site.is_some() { own_site.map(str::to_owned) } else { None };
         let site = site.or(own_site).unwrap_or_default().to_owned();
-        Ok(Some(Readings { mapping: self, site, sender, entries }))
+        let received_ns = message.received_ns;
+        Ok(Some(Readings {
+            mapping: self,
+            site,
+            sender,
+            entries,
+            received_ns,
+            is_replayed: false,
+            has_wrong_clock: false,
+        }))
     }
 }
 
 impl Readings<'_> {
+    /// Returns the newest time that the message states, in Unix nanoseconds.
+    pub fn newest_ns(&self) -> Option<i64> {
+        self.entries.iter().filter_map(|entries| entries.time_ns).max()
+    }
+
+    /// Returns whether the message lists readings that the device has stored.
+    pub fn has_history(&self) -> bool {
+        self.entries.len() > 1
+    }
+
     /// Binds new keys, and returns a line for each reading that has something to store. Times are in nanoseconds, and
     /// `table` must be a valid name. Keep the changes of `instrument` only if a line is stored.
     ///
@@ -55,7 +81,8 @@ impl Readings<'_> {
         let mut lines = Vec::new();
         for entries in &self.entries {
             if let Some(fields) = self.fields(entries, instrument) {
-                lines.push(format!("{table},{SITE_TAG}={} {fields} {}\n", escape(&self.site)?, entries.time_ns));
+                let time_ns = entries.time_ns.unwrap_or(self.received_ns);
+                lines.push(format!("{table},{SITE_TAG}={} {fields} {time_ns}\n", escape(&self.site)?));
             }
         }
         if !lines.is_empty() || self.entries.iter().any(|entries| self.is_expected(entries, instrument)) {
@@ -106,8 +133,17 @@ impl Readings<'_> {
             }
         }
 
-        let mut fields = Vec::from_iter(values.iter().map(|(column, value)| format!("{column}={value:?}")));
-        fields.extend(mapping.hold_s.map(|seconds| format!("{HOLD_COLUMN}={seconds}")));
+        let mut fields = Vec::new();
+        if self.is_replayed && (entries.time_ns.is_none() || self.has_wrong_clock) {
+            // An assignment would move the other numbers into a column.
+            for (key, number) in std::mem::take(&mut others) {
+                values.entry(key.to_owned()).or_insert(number);
+            }
+            fields.push(text_field(UNDATED_COLUMN, &serde_json::to_string(&values).ok()?));
+        } else {
+            fields.extend(values.iter().map(|(column, value)| format!("{column}={value:?}")));
+            fields.extend(mapping.hold_s.map(|seconds| format!("{HOLD_COLUMN}={seconds}")));
+        }
         fields.extend(instrument.reported_placement().map(|placement| text_field(STATUS_COLUMN, placement.status())));
         if !others.is_empty() {
             fields.push(text_field(OTHER_COLUMN, &serde_json::to_string(&others).ok()?));

@@ -6,6 +6,7 @@
 //! - [`registry`] holds the instruments of a table.
 //! - `convert` writes the bound values as lines.
 //! - [`declare`] gives the columns their parameters and checks.
+//! - [`clocks`] decides whether a device or the node has the wrong time, and [`budget`] limits what a device writes.
 //!
 //! Invariant: a message has one site, and chooses neither its table nor the names of its columns.
 //!
@@ -20,6 +21,8 @@
 //! ```
 
 pub mod assign;
+pub mod budget;
+pub mod clocks;
 mod convert;
 pub mod declare;
 pub mod instrument;
@@ -35,11 +38,17 @@ pub use overlay_core::declaration::STATUS_COLUMN;
 /// The tag that holds the ID of a site.
 pub const SITE_TAG: &str = "sensor";
 /// The columns of strings that all mappings share.
-pub const TEXT_COLUMNS: [&str; 3] = [STATUS_COLUMN, OTHER_COLUMN, SENDER_COLUMN];
+pub const TEXT_COLUMNS: [&str; 4] = [STATUS_COLUMN, OTHER_COLUMN, SENDER_COLUMN, UNDATED_COLUMN];
+/// Holds the arrival by the node's clock, if the reading was late or one of the clocks was wrong.
+pub const ARRIVAL_COLUMN: &str = "_arrival";
+/// Holds the time that the device has stated, if it was replaced.
+pub const DEVICE_TIME_COLUMN: &str = "_device_time";
 
 const POSITION_COLUMNS: [&str; 2] = ["latitude", "longitude"];
 /// Holds the numbers that have no column, as a JSON object. A column for each would let one device fill a shared table.
 const OTHER_COLUMN: &str = "other_values";
+/// Holds the numbers of a reading of unknown age, as a JSON object. No view reads it.
+const UNDATED_COLUMN: &str = "_undated";
 /// Holds the site that a gateway has named, if a token for one site has replaced it. It tells merged devices apart.
 const SENDER_COLUMN: &str = "sender";
 /// The standard column that needs EPA's correction, as do its channels.

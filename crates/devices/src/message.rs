@@ -21,8 +21,6 @@ const LISTED_READINGS_MAX: usize = 500;
 const INDEXED_ITEMS_MAX: usize = 16;
 /// The start of 2010. A clock that was never set counts from 1970 or 2000.
 const TIME_MIN_US: i64 = 1_262_304_000_000_000;
-/// The greatest lead of a device's clock that is believed: one day.
-const LEAD_MAX_US: i64 = 86_400_000_000;
 /// The units that the decoders of Synetica and Yosensi misspell.
 const MISSPELLED_UNITS: [(&str, &str); 2] = [("pbb", "ppb"), ("pug/m3]", "ug/m3")];
 
@@ -56,8 +54,8 @@ pub enum MessageError {
 pub struct Entries {
     /// The text of each key. A null is the empty string.
     pub texts: BTreeMap<String, String>,
-    /// The time in nanoseconds since 1970.
-    pub time_ns: i64,
+    /// The time in nanoseconds since 1970, if the device states one.
+    pub time_ns: Option<i64>,
 }
 
 /// Members stay unparsed, so skipped lists take no memory, and only [`Reader`] recurses.
@@ -66,7 +64,6 @@ type Object<'a> = BTreeMap<String, &'a RawValue>;
 /// Divides the JSON of a message into readings.
 struct Reader<'a> {
     mapping: &'a Mapping,
-    received_ns: i64,
     current: Entries,
     listed: Vec<Entries>,
 }
@@ -77,8 +74,7 @@ pub fn read(message: &Message, mapping: &Mapping) -> Result<Vec<Entries>, Messag
     check_limit(message.topic.len(), TOPIC_BYTES_MAX, "bytes in its topic")?;
     let body = String::from_utf8_lossy(message.body);
     let body = body.trim_matches(|c: char| c.is_whitespace() || c == '\0' || c == '\u{feff}');
-    let received_ns = message.received_ns;
-    let mut reader = Reader { mapping, received_ns, current: Entries::at(received_ns), listed: Vec::new() };
+    let mut reader = Reader { mapping, current: Entries::at(None), listed: Vec::new() };
     match mapping.format {
         Format::Json => reader.add_members("", serde_json::from_str(&BARE_NAN.replace_all(body, r#"":null$2"#))?, 1)?,
         Format::Form => {
@@ -88,15 +84,13 @@ pub fn read(message: &Message, mapping: &Mapping) -> Result<Vec<Entries>, Messag
         }
         Format::Value => reader.current.add(mapping.topic.group(message.topic, "key").unwrap_or("value"), body)?,
     }
-    if let Some(time_ns) = reader.current.text(&mapping.time).and_then(|text| reader.time_ns(text)) {
-        reader.current.time_ns = time_ns;
-    }
+    reader.current.time_ns = reader.current.text(&mapping.time).and_then(|text| reader.time_ns(text));
     reader.listed.insert(0, reader.current);
     Ok(reader.listed)
 }
 
 impl Entries {
-    fn at(time_ns: i64) -> Entries {
+    fn at(time_ns: Option<i64>) -> Entries {
         Entries { texts: BTreeMap::new(), time_ns }
     }
 
@@ -203,7 +197,7 @@ impl Reader<'_> {
         }
         if let Some(time_ns) = member(&object, &mapping.list_time).and_then(|time| self.time_ns(unquoted(time))) {
             object.retain(|name, _| !mapping.list_time.matches(name));
-            let outer = std::mem::replace(&mut self.current, Entries::at(time_ns));
+            let outer = std::mem::replace(&mut self.current, Entries::at(Some(time_ns)));
             // Without the name of the list, stored readings have the keys of present ones.
             self.add_members(list.trim_end_matches(|c| c != '/'), object, depth)?;
             self.listed.push(std::mem::replace(&mut self.current, outer));
@@ -225,11 +219,7 @@ impl Reader<'_> {
         } else {
             DateTime::parse_from_rfc3339(text).ok()?.timestamp_micros()
         };
-        if (TIME_MIN_US..=self.received_ns / 1000 + LEAD_MAX_US).contains(&time_us) {
-            time_us.checked_mul(1000)
-        } else {
-            None
-        }
+        if time_us >= TIME_MIN_US { time_us.checked_mul(1000) } else { None }
     }
 }
 

@@ -27,6 +27,8 @@ pub struct Points {
 pub enum ConflictRule {
     /// A point is rejected if it would change a value in one of these columns, as opposed to adding one.
     Protect(Vec<usize>),
+    /// Like `Protect`, but an existing row ignores the point's value in the column `ignored`.
+    ProtectAndIgnore { protected: Vec<usize>, ignored: usize },
     /// All points are rejected if one of them has the key of an earlier row.
     NewKeysOnly,
 }
@@ -70,9 +72,12 @@ pub fn apply(
             cells.overlay(&mut current, *old);
         }
         for points in points.chunk_by(|a, b| origin(*a) == origin(*b)) {
-            let protected = match origin(points[0]).map(|request| &requests[request].rule) {
-                Some(ConflictRule::Protect(columns)) if !current.is_empty() => &columns[..],
-                _ => &[],
+            let (protected, ignored) = match origin(points[0]).map(|request| &requests[request].rule) {
+                Some(ConflictRule::Protect(columns)) if !current.is_empty() => (&columns[..], None),
+                Some(ConflictRule::ProtectAndIgnore { protected, ignored }) if !current.is_empty() => {
+                    (&protected[..], Some(*ignored))
+                }
+                _ => (&[][..], None),
             };
             before_request.clone_from(&current);
             for point in points {
@@ -81,6 +86,9 @@ pub fn apply(
                 if !*is_rejected {
                     cells.overlay(&mut current, *point);
                 }
+            }
+            if let Some(column) = ignored {
+                current[column] = before_request[column];
             }
         }
         let Some(old) = old.last() else {

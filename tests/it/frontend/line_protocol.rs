@@ -74,6 +74,7 @@ impl Fixture {
             expires_s: None,
             tables: TableScope::new(tables.iter().map(|table| (*table).to_owned()).collect()).unwrap(),
             device: None,
+            person: None,
         };
         let created = self.cluster.client().node().members().create_access_token(token).await;
         created.map(|_| secret).map_err(|failure| failure.reason)

@@ -20,6 +20,8 @@ pub struct Confinement {
     /// The numeric and the text fields that devices share. As a tag or in another type, one would displace the others'.
     pub numbers: &'static [String],
     pub texts: &'static [&'static str],
+    /// The columns that only the node fills.
+    pub reserved: &'static [&'static str],
 }
 
 impl Confinement {
@@ -32,6 +34,9 @@ impl Confinement {
             return Ok(());
         }
         for (name, value) in &mut line.values {
+            if self.reserved.iter().any(|reserved| *reserved.as_bytes() == **name) {
+                return Err(format!("the name {} is reserved; use another", quoted(name)));
+            }
             let is_number = self.numbers.iter().any(|shared| *shared.as_bytes() == **name);
             let is_text = self.texts.iter().any(|shared| *shared.as_bytes() == **name);
             *value = match &*value {
@@ -42,6 +47,11 @@ impl Confinement {
                     }
                 }
                 Value::Tag(text) | Value::String(text) if is_text => Value::String(text.clone()),
+                // A column with such an integer could never be widened for the fractions of other devices.
+                Value::Integer(huge) if is_number && huge.unsigned_abs() >> f64::MANTISSA_DIGITS > 0 => {
+                    Value::Float(*huge as f64)
+                }
+                Value::Unsigned(huge) if is_number && *huge >> f64::MANTISSA_DIGITS > 0 => Value::Float(*huge as f64),
                 Value::Boolean(_) if is_number => return Err(format!("{} must be a number", quoted(name))),
                 _ if is_text => return Err(format!("{} must be a string", quoted(name))),
                 _ => continue,

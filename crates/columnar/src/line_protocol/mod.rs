@@ -86,6 +86,8 @@ pub struct LineParser {
     pub rejected: RejectedLines,
     /// The table of the first line whose timestamp is in January 1970, which suggests a wrong precision.
     pub table_with_early_time: Option<String>,
+    /// Whether a line so far has had a timestamp.
+    pub has_timestamps: bool,
 }
 
 /// The rows of consecutive lines.
@@ -147,6 +149,7 @@ impl LineParser {
             confinement: Confinement::default(),
             rejected: RejectedLines::default(),
             table_with_early_time: None,
+            has_timestamps: false,
         }
     }
 
@@ -229,6 +232,7 @@ impl LineParser {
             None => self.arrival_ns,
         };
         self.confinement.apply(line)?;
+        self.has_timestamps |= line.timestamp.is_some();
         let (index, is_renamed) = match part.by_measurement.get(&line.measurement) {
             Some(known) => *known,
             None => {

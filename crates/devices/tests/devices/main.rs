@@ -1,5 +1,6 @@
 //! Tests the mappings. Their lines are read back with the parser of the write path.
 
+mod clocks;
 mod declarations;
 mod format;
 mod instruments;

@@ -23,6 +23,7 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
+use super::backlog::Backlog;
 use super::link::{Link, length_bytes, malformed};
 use super::session::{self, Peer};
 use super::source::{Intake, Source};
@@ -99,7 +100,7 @@ async fn serve_publisher(connection: Connection, mut source: Source, slots: &Sem
                 lease.release_slot();
             }
             link.queue(&Packet::ConnAck(ConnAck::new(ConnectReturnCode::Success, false)));
-            session::run(&mut link, &source, Peer::Publisher, idle_max).await
+            session::run(&mut link, &source, Peer::Publisher, &mut Backlog::default(), idle_max).await
         }
         (Ok(_), Err(_)) => {
             let message =

@@ -15,6 +15,7 @@ use rumqttc::mqttbytes::QoS;
 use rumqttc::mqttbytes::v4::{Packet, PubAck, PubComp, PubRec, Publish, SubAck, SubscribeReasonCode, UnsubAck};
 use tokio::time::{Instant, sleep_until};
 
+use super::backlog::Backlog;
 use super::link::Link;
 use super::source::Source;
 use crate::devices::DeviceMessage;
@@ -49,6 +50,9 @@ struct Session<'a> {
     link: &'a mut Link,
     source: &'a Source,
     peer: Peer,
+    backlog: &'a mut Backlog,
+    /// Since when the other end has had nothing to wait for. It is unset until its first packet, which may be slow.
+    idle_since: Option<Instant>,
     waiting: Batch,
     last_activity: Instant,
     last_arrival_ns: i64,
@@ -60,15 +64,31 @@ struct Session<'a> {
 ///
 /// # Errors
 /// Fails if the other end breaks the protocol or loses its token, or a batch cannot be written. The caller records it.
-pub async fn run(link: &mut Link, source: &Source, peer: Peer, idle_max: Duration) -> Result<(), Failure> {
+pub async fn run(
+    link: &mut Link,
+    source: &Source,
+    peer: Peer,
+    backlog: &mut Backlog,
+    idle_max: Duration,
+) -> Result<(), Failure> {
     let last_activity = Instant::now();
-    let mut session =
-        Session { link, source, peer, waiting: Batch::default(), last_activity, last_arrival_ns: 0, outcome: None };
+    let mut session = Session {
+        link,
+        source,
+        peer,
+        backlog,
+        idle_since: None,
+        waiting: Batch::default(),
+        last_activity,
+        last_arrival_ns: 0,
+        outcome: None,
+    };
     let mut next_ping = last_activity + PING_INTERVAL;
     let mut writing: Fuse<BoxFuture<Result<Vec<Packet>, Failure>>> = Fuse::terminated();
     let mut writing_bytes = 0;
+    let mut has_responded = false;
     loop {
-        session.take_packets();
+        has_responded |= session.take_packets();
         if writing.is_terminated() {
             writing_bytes = session.waiting.bytes;
             if writing_bytes > 0 {
@@ -78,6 +98,11 @@ pub async fn run(link: &mut Link, source: &Source, peer: Peer, idle_max: Duratio
             }
             if let Some(outcome) = session.outcome.take() {
                 return outcome;
+            }
+            if session.link.has_partial_packet() {
+                session.end_wait();
+            } else if has_responded {
+                session.idle_since.get_or_insert_with(Instant::now);
             }
         }
         let is_within_limit = session.link.reserve(writing_bytes + session.waiting.bytes);
@@ -110,19 +135,28 @@ async fn write(source: &Source, batch: Batch) -> Result<Vec<Packet>, Failure> {
 }
 
 impl Session<'_> {
-    /// Handles the packets that have arrived, until the batch is full.
-    fn take_packets(&mut self) {
+    /// Handles the packets that have arrived, until the batch is full. Returns whether there were any.
+    fn take_packets(&mut self) -> bool {
+        let mut has_packets = false;
         while self.outcome.is_none() && self.waiting.bytes < BATCH_BYTES_MAX {
             match self.link.next_packet() {
                 Ok(Some(packet)) => self.handle(packet),
-                Ok(None) => return,
+                Ok(None) => break,
                 Err(failure) => self.outcome = Some(Err(failure)),
             }
             self.last_activity = Instant::now();
+            has_packets = true;
         }
+        has_packets
+    }
+
+    fn end_wait(&mut self) {
+        let wait = self.idle_since.take().map_or(Duration::ZERO, |since| since.elapsed());
+        self.backlog.receive(wait, Instant::now());
     }
 
     fn handle(&mut self, packet: Packet) {
+        self.end_wait();
         let is_refusal = |ack: &SubAck| ack.return_codes.contains(&SubscribeReasonCode::Failure);
         match (packet, self.peer) {
             (Packet::Publish(publish), _) => self.add(publish),
@@ -152,18 +186,19 @@ impl Session<'_> {
         }
         self.waiting.bytes += MESSAGE_OVERHEAD_BYTES;
         self.waiting.guard.get_or_insert_with(|| self.source.intake.access.received_writes.hold());
-        // A broker sets the flag only on an old message that it replays to a new subscriber (MQTT 3.1.1, 3.3.1.3).
         // An empty message only clears a retained one.
-        if (publish.retain && self.peer == Peer::Broker) || publish.payload.is_empty() {
+        if publish.payload.is_empty() {
             return;
         }
+        // A broker sets the flag only on an old message that it replays to a new subscriber (MQTT 3.1.1, 3.3.1.3).
+        let is_replayed = (publish.retain && self.peer == Peer::Broker) || self.backlog.may_be_old(Instant::now());
         self.waiting.bytes += publish.topic.len() + publish.payload.len();
         let now_ns = i64::try_from(self.source.now().as_nanos()).unwrap_or(i64::MAX);
         self.last_arrival_ns = next_arrival_ns(self.last_arrival_ns, now_ns);
         let received_ns = Some(self.last_arrival_ns);
         // The payload shares a larger buffer, which the batch does not count.
         let body = Bytes::copy_from_slice(&publish.payload);
-        self.waiting.messages.push(DeviceMessage { topic: publish.topic, body, received_ns });
+        self.waiting.messages.push(DeviceMessage { topic: publish.topic, body, received_ns, is_replayed });
     }
 
     fn acknowledge(&mut self, acknowledgements: &[Packet]) {

@@ -20,6 +20,7 @@ use tokio::time::{Instant, sleep, timeout};
 use url::Url;
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::backlog::Backlog;
 use super::link::{Link, malformed};
 use super::session::{self, PING_INTERVAL, Peer};
 use super::source::{Intake, Source};
@@ -38,11 +39,12 @@ pub async fn subscribe(intake: &Intake, subscription: &Subscription) -> Infallib
     let sender = Sender { token: Some(subscription.token_name.clone()), address: None };
     let mut source = Source { intake: intake.clone(), caller: Principal::Anonymous, sender };
     let mut pause = RETRY_PAUSE_MIN;
+    let mut backlog = Backlog::default();
     loop {
         // The first pause gives a new device the time to get its token.
         sleep(pause).await;
         let started = Instant::now();
-        let Err(mut failure) = receive(&mut source, subscription).await;
+        let Err(mut failure) = receive(&mut source, subscription, &mut backlog).await;
         failure.message.insert_str(0, "the subscription failed: ");
         source.refuse(failure, String::new());
         pause = if started.elapsed() > RETRY_PAUSE_MAX { RETRY_PAUSE_MIN } else { RETRY_PAUSE_MAX.min(2 * pause) };
@@ -55,24 +57,30 @@ pub async fn end_session(intake: &Intake, subscription: &Subscription) -> Result
     let tokens = tokens_of(intake, subscription);
     let Some(oldest) = tokens.first() else { return Ok(()) };
     let request = Connect { clean_session: true, ..connect_request(subscription, oldest) };
-    let mut link = connect(&subscription.url, request).await?;
+    let (mut link, _) = connect(&subscription.url, request).await?;
     link.queue(&Packet::Disconnect);
     link.close().await;
     Ok(())
 }
 
 /// Serves one connection.
-async fn receive(source: &mut Source, subscription: &Subscription) -> Result<Infallible, Failure> {
+async fn receive(
+    source: &mut Source,
+    subscription: &Subscription,
+    backlog: &mut Backlog,
+) -> Result<Infallible, Failure> {
     let tokens = tokens_of(&source.intake, subscription);
     let now_s = source.now().as_secs();
     let Some(token) = tokens.iter().rfind(|token| token.invalid_state(now_s).is_none()) else {
         return Err(Failure::new(Reason::AccessToken, "the device has no valid token; remove it, and add it again"));
     };
     source.caller = Principal::Token(token.clone());
-    let mut link = connect(&subscription.url, connect_request(subscription, &tokens[0])).await?;
+    let (mut link, is_resumed) = connect(&subscription.url, connect_request(subscription, &tokens[0])).await?;
+    backlog.connect(is_resumed, Instant::now());
     // Even a resumed session may lack the filter, if its first connection ended early.
     link.queue(&Packet::Subscribe(Subscribe { pkid: 1, ..Subscribe::new(&subscription.topic, QoS::AtLeastOnce) }));
-    let outcome = session::run(&mut link, source, Peer::Broker, Duration::from_secs(KEEP_ALIVE_S.into())).await;
+    let outcome =
+        session::run(&mut link, source, Peer::Broker, backlog, Duration::from_secs(KEEP_ALIVE_S.into())).await;
     link.close().await;
     outcome?;
     Err(unavailable("the broker closed the connection or stopped responding"))
@@ -93,8 +101,9 @@ fn connect_request(subscription: &Subscription, oldest: &AccessToken) -> Connect
     Connect { keep_alive: KEEP_ALIVE_S, clean_session: false, ..Connect::new(format!("overlay{id:016x}")) }
 }
 
-/// Sends `request` with the credentials of `url`, and waits until the broker has accepted it.
-async fn connect(url: &str, mut request: Connect) -> Result<Link, Failure> {
+/// Sends `request` with the credentials of `url`, and waits until the broker has accepted it. Also returns whether
+/// the broker has resumed a session.
+async fn connect(url: &str, mut request: Connect) -> Result<(Link, bool), Failure> {
     let url = Url::parse(url).map_err(|error| unavailable(format!("its URL is invalid: {error}")))?;
     let decode = |text: &str| percent_decode_str(text).decode_utf8_lossy().into_owned();
     request.login = Some(Login::new(decode(url.username()), decode(url.password().unwrap_or_default())));
@@ -106,7 +115,7 @@ async fn connect(url: &str, mut request: Connect) -> Result<Link, Failure> {
             return Err(unavailable("the server is not an MQTT broker; check the port"));
         };
         match ack.code {
-            ConnectReturnCode::Success => Ok(link),
+            ConnectReturnCode::Success => Ok((link, ack.session_present)),
             ConnectReturnCode::BadUserNamePassword | ConnectReturnCode::NotAuthorized => {
                 Err(Failure::new(Reason::Forbidden, "the broker refused the user name or the password"))
             }

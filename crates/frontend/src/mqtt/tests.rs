@@ -150,6 +150,7 @@ fn token() -> AccessToken {
         created_s: 0,
         expires_s: None,
         tables: Default::default(),
+        person: None,
         device: Some(DeviceGrant { table: "air".into(), site: None, mapping: Some("tasmota".into()) }),
     }
 }

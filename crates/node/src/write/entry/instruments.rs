@@ -10,7 +10,6 @@ use std::time::Duration;
 use overlay_cluster::devices::StoredMapping;
 use overlay_cluster::tables::TableEntry;
 use overlay_cluster::tables::objects::{INSTRUMENTS_PREFIX, Object};
-use overlay_cluster::tokens::AccessToken;
 use overlay_core::TableSchema;
 use overlay_core::api::reason::{FailureKind, Reason};
 use overlay_devices::declare::extension;
@@ -35,8 +34,6 @@ const REPORT_BYTES: usize = 256 << 10;
 pub const UNSTORED_MAX: usize = 2000;
 /// The number of characters that the name of an entry, which has at most 63, leaves for that of a table.
 const TABLE_CHARACTERS: usize = 63 - INSTRUMENTS_PREFIX.len();
-/// The number of digits of a token's hash that identify its device.
-const DEVICE_DIGITS: usize = 12;
 
 /// The instruments of a table. Like the tokens, it stays with the name if the table is renamed or removed.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -95,11 +92,6 @@ impl StoredInstruments {
     }
 }
 
-/// Returns the [`InstrumentId::device`] of a token.
-pub fn device_id(token: &AccessToken) -> String {
-    format!("{:.DEVICE_DIGITS$}", token.hash)
-}
-
 impl InstrumentCache {
     pub fn new(node: Arc<NodeContext>, connector: SharedConnector, key: ClusterKey) -> InstrumentCache {
         let turn = tokio::sync::Mutex::default();
@@ -148,7 +140,9 @@ impl InstrumentCache {
         let mut is_due = false;
         for (id, later) in changed {
             let known = state.unstored.0.get(&id).map(|unstored| Instrument::clone(unstored));
-            if known.is_none() && state.unstored.0.len() >= UNSTORED_MAX {
+            // A gateway that invents sites must leave room for the first instrument of each other device.
+            let is_full = state.unstored.0.len() >= UNSTORED_MAX;
+            if known.is_none() && is_full && state.unstored.0.keys().any(|other| other.device == id.device) {
                 continue;
             }
             let mut merged = known.unwrap_or_else(|| state.stored.get(&id));

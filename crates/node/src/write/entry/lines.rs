@@ -23,7 +23,7 @@ use overlay_core::api::reason::{FailureKind, Reason};
 use overlay_core::lengths::to_u32;
 use overlay_core::memory;
 use overlay_core::moment::Moment;
-use overlay_devices::{NUMBER_COLUMNS, SITE_TAG, TEXT_COLUMNS};
+use overlay_devices::{ARRIVAL_COLUMN, DEVICE_TIME_COLUMN, NUMBER_COLUMNS, SITE_TAG, TEXT_COLUMNS};
 use overlay_frontend::lines::{LineRequest, LineService, TEXT_BYTES_MAX, next_arrival_ns};
 use overlay_transport::principal::Principal;
 use overlay_transport::refusals::WriteDetails;
@@ -73,8 +73,14 @@ struct SmallRequest {
     arrival: Arrival,
 }
 
-/// Sees the rows that were passed to a table, and those of them that it has rejected.
-type Observer<'a> = &'a (dyn Fn(&RecordBatch, &[RejectedRows]) + Sync);
+/// Changes the rows of a request on their way to a table.
+pub(super) trait RowFilter: Sync {
+    /// Changes `rows`, and moves some to the rejected lines of their `parser`.
+    fn prepare(&self, rows: &mut TableRows, parser: &mut LineParser) -> Result<(), Failure>;
+
+    /// Sees the rows that were passed to a table, and those of them that it has rejected.
+    fn observe(&self, rows: &RecordBatch, rejected: &[RejectedRows]);
+}
 
 /// The circumstances of a request that is written by itself.
 #[derive(Clone, Copy)]
@@ -82,7 +88,7 @@ struct Context<'a> {
     /// Only a small request has one.
     arrival: Option<&'a Arrival>,
     progress: &'a Progress,
-    observer: Option<Observer<'a>>,
+    filter: Option<&'a dyn RowFilter>,
 }
 
 /// A request with the rows that are to be written next.
@@ -111,7 +117,7 @@ impl LineService for LineWriter {
             if progress.is_complete {
                 return Ok(RejectedLines::default());
             }
-            let context = Context { arrival: arrival.as_ref(), progress: &progress, observer: None };
+            let context = Context { arrival: arrival.as_ref(), progress: &progress, filter: None };
             let write = self.write_alone(request, arrival_ns, context, caller, details);
             during_turn(turn, Box::pin(write)).await
         })
@@ -131,19 +137,22 @@ impl LineWriter {
         }
     }
 
-    /// Writes a request outside any round, and shows its rows to `observer`.
-    pub(super) async fn write_observed(
+    /// Writes a request outside any round, and passes its rows through `filter`. A large one waits for `turn`.
+    pub(super) async fn write_filtered(
         &self,
         request: LineRequest,
+        arrival_ns: i64,
         caller: &Principal,
         details: &mut WriteDetails,
-        observer: Observer<'_>,
+        filter: &dyn RowFilter,
+        turn: &tokio::sync::Mutex<()>,
     ) -> Result<RejectedLines, Failure> {
         let request = decompress_if_small(request);
         let arrival = is_small(&request).then(|| self.live.arrival());
         let progress = Progress::default();
-        let context = Context { arrival: arrival.as_ref(), progress: &progress, observer: Some(observer) };
-        self.write_alone(request, self.arrival_ns(), context, caller, details).await
+        let context = Context { arrival: arrival.as_ref(), progress: &progress, filter: Some(filter) };
+        let _turn = if arrival.is_none() { Some(turn.lock().await) } else { None };
+        self.write_alone(request, arrival_ns, context, caller, details).await
     }
 
     /// Writes a small request together with the others of its lane. Returns the turn instead if there are none.
@@ -196,7 +205,6 @@ impl LineWriter {
         }
         let mut parser = LineParser::new(Bytes::new(), request.precision, 0, self.name_check());
         parser.source = request.source.clone();
-        parser.confinement = confinement(caller);
         let Some((part, ranges)) = parser.parse_together(&texts, ROUND_PART_BYTES_MAX) else { return progress };
         let text_bytes: usize = texts.iter().map(|(text, _)| text.len()).sum();
         let Ok(_memory) = self.memory.try_acquire_many(to_u32(text_bytes + 2 * part.bytes)) else { return progress };
@@ -346,7 +354,7 @@ impl LineWriter {
     async fn write_part(
         &self,
         parsed: &mut Parsed,
-        Context { arrival, progress, observer }: Context<'_>,
+        Context { arrival, progress, filter }: Context<'_>,
         caller: &Principal,
         details: &mut WriteDetails,
     ) -> Result<(), Failure> {
@@ -356,11 +364,17 @@ impl LineWriter {
                 return (Ok(rejected.clone()), lines);
             }
             let outcome = self.live.write_points(&table, rows.clone(), caller, arrival, progress.is_uncertain).await;
-            if let (Some(observer), Ok(rejected)) = (observer, &outcome) {
-                observer(&rows, rejected);
+            if let (Some(filter), Ok(rejected)) = (filter, &outcome) {
+                filter.observe(&rows, rejected);
             }
             (outcome, lines)
         };
+        if let Some(filter) = filter {
+            for rows in parsed.part.tables.iter_mut().filter(|rows| caller.may_use(&rows.table)) {
+                filter.prepare(rows, &mut parsed.parser)?;
+            }
+            parsed.part.tables.retain(|rows| !rows.lines.is_empty());
+        }
         let writes: Vec<_> = parsed.part.tables.drain(..).map(write).collect();
         let mut outcomes = stream::iter(writes).buffer_unordered(CONCURRENT_TABLES_MAX);
         let rejected = &mut parsed.parser.rejected;
@@ -412,6 +426,7 @@ fn confinement(caller: &Principal) -> Confinement {
         home_assistant_table: (grant.kind() == HOME_ASSISTANT).then(|| grant.table.clone()),
         numbers: NUMBER_COLUMNS.as_slice(),
         texts: &TEXT_COLUMNS,
+        reserved: &[ARRIVAL_COLUMN, DEVICE_TIME_COLUMN],
     }
 }
 

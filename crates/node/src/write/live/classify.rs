@@ -14,6 +14,7 @@ use overlay_core::api::reason::Reason;
 use overlay_core::stats::{Bounds, unix_seconds};
 use overlay_core::upsert::UnstatedColumns;
 use overlay_core::{Date, DateRange, TableSchema, Team};
+use overlay_devices::ARRIVAL_COLUMN;
 use overlay_storage::points::ConflictRule;
 use overlay_storage::rows::{sort_partial_rows, time_ranges};
 use overlay_transport::services::{RejectedRows, RowOutcome};
@@ -138,7 +139,17 @@ impl Decision {
     pub fn conflict_rule(&self) -> ConflictRule {
         match self.access {
             Access::Overwrite => ConflictRule::Protect(self.rows.labels.clone()),
-            Access::Append | Access::Delayed => ConflictRule::Protect((0..self.rows.rows.num_columns()).collect()),
+            Access::Append | Access::Delayed => {
+                let columns = 0..self.rows.rows.num_columns();
+                // A repeated reading arrives at another time, and keeps its first arrival.
+                match self.rows.rows.schema_ref().column_with_name(ARRIVAL_COLUMN) {
+                    Some((ignored, _)) => {
+                        let protected = columns.filter(|column| *column != ignored).collect();
+                        ConflictRule::ProtectAndIgnore { protected, ignored }
+                    }
+                    None => ConflictRule::Protect(columns.collect()),
+                }
+            }
             Access::Upload => ConflictRule::NewKeysOnly,
         }
     }

@@ -1,0 +1,120 @@
+"""Gives devices and the node wrong clocks, and lets one device exceed all its budgets."""
+
+import contextlib
+import glob
+import json
+import os
+import signal
+import time
+import urllib.error
+import urllib.request
+
+import pytest
+from influx import post
+from launcher import Cluster, linked_config, wait_until
+from mqtt.harness import add_device, refusals, select
+
+pytestmark = pytest.mark.step("operations")
+
+DAY_S = 86_400
+
+
+@pytest.fixture(scope="module")
+def node():
+    with Cluster(linked_config("A", replicas=1)) as node:
+        yield node
+
+
+def get(node, path):
+    with urllib.request.urlopen(f"http://{node.state()}/api/v1/{path}", timeout=60) as response:
+        return json.load(response)
+
+
+def problems(node, kind):
+    return {it["subject"]: it["message"] for it in get(node, "problems") if it["kind"] == kind and it["remedy"]}
+
+
+def send(node, token, time_s, value):
+    stamp = time.strftime("%Y-%m-%d+%H:%M:%S", time.gmtime(time_s))
+    assert post(f"http://{node.state()}/device/{token}", f"PASSKEY=A&dateutc={stamp}&pm25_ch1={value}".encode(), {})[0] == 200
+
+
+def write(node, token, lines):
+    return post(f"http://{node.state()}/write?precision=s&db=home&p={token}", "\n".join(lines).encode(), {})[0]
+
+
+def hours_ahead(node, sensor):
+    """Returns the time, the arrival and the device's time of each row, in hours from now."""
+    rows = select(node, f"SELECT * FROM air WHERE sensor = '{sensor}' ORDER BY time")
+    times = [[row.get(name) for name in ("time", "_arrival", "_device_time")] for row in rows]
+    return [[at and round((at.timestamp() - time.time()) / 3600) for at in row] for row in times]
+
+
+def test_fast_sensor_does_not_hide_smoke(node):
+    now = int(time.time())
+    mast = add_device(node, "ecowitt", "mast", "--position", "45.1,7.2")
+    for age in range(360, -1, -5):
+        send(node, mast, now + 7200 - 60 * age, (200 if age < 90 else 4) + age % 3)
+    assert hours_ahead(node, "mast")[0] == [-4, 0, None] and [0, 0, 2] in hours_ahead(node, "mast")
+    node.run("publish", "air")
+    assert get(node, "public/air")["sites"][0]["category"] > 2
+
+    logger = add_device(node, "line-protocol", "logger")
+    for _ in range(2):
+        assert write(node, logger, [f"air pm25=1 {now - 7200}"]) == 204
+    assert write(node, logger, [f"air pm25=2 {now + 3600 * hours}" for hours in (99, 100)]) == 204
+    assert hours_ahead(node, "logger") == [[-2, 0, None], [-1, 0, 99], [0, 0, 100]]
+    assert write(node, logger, ["air _arrival=1"]) == 400
+    wait_until(lambda: problems(node, "clock").keys() == {"mast", "logger"})
+
+
+def test_device_that_exceeds_every_budget_harms_no_other(node):
+    now = int(time.time())
+    shed, barn = [add_device(node, "line-protocol", name, "--table", "yard") for name in ("shed", "barn")]
+    assert write(node, shed, [f"yard,sensor=shed pm25={2**62 + 1}i {now - 31 * DAY_S * n}" for n in range(2, 500)]) == 400
+    assert write(node, shed, [f"yard sample_{n}=1 {now - n}" for n in range(1022)]) == 400
+    assert select(node, "SELECT count(pm25) AS months, count(*) - count(pm25) AS own FROM yard") == [{"months": 36, "own": 64}]
+    # The table rejects text in this column, so the test need not store it. It counts nonetheless.
+    for _ in range(17):
+        assert write(node, shed, [f'yard sample_0="{"x" * 1_000_000}"'] * 4) == 400
+
+    assert write(node, barn, ["yard pm25=1.5,radon=3", f"yard pm25=2 {now - 4000 * DAY_S}"]) == 204
+    limits = ["64 columns", "36 partitions", "32 MiB"]
+    wait_until(lambda: all(limit in problems(node, "device_budget").get("shed", "") for limit in limits))
+    assert "64 columns" in str(refusals(node, "shed")) and not refusals(node, "barn")
+
+
+@contextlib.contextmanager
+def booted(node, offset):
+    """Runs a node with a clock that is off by `offset`, and then cuts its power."""
+    [library] = glob.glob("/usr/lib/*/faketime/libfaketimeMT.so.1")
+    node.run("up", "--detach", LD_PRELOAD=library, FAKETIME=offset, FAKETIME_DONT_FAKE_MONOTONIC="1")
+    try:
+        yield
+    finally:
+        os.kill(int(node.state(name="pid")), signal.SIGKILL)
+        node.call("down")
+
+
+def test_wrong_boot_clock_neither_moves_nor_deletes_readings():
+    node = Cluster(linked_config("A", replicas=1))
+    with booted(node, "-3d"):
+        park = add_device(node, "ecowitt", "park", "--position", "45.1,7.2")
+        send(node, park, time.time() - 3 * DAY_S, 5)
+        node.run("publish", "air")
+    with booted(node, "-3d"):
+        send(node, park, time.time(), 200)
+        with pytest.raises(urllib.error.HTTPError, match="503"):
+            get(node, "public/air")
+        node.run("alert", "add", "smoke", "--table", "air", "--aqi", "101")
+        wait_until(lambda: "slow, compared with one sensor" in str(get(node, "alerts")))
+        wait_until(lambda: "slow" in problems(node, "clock").get("", ""))
+    with booted(node, "+0"):
+        assert get(node, "public/air")["sites"] and not problems(node, "clock")
+        node.run("table", "retain", "air", "4d")
+    # Retention takes a jump of this size for an outage.
+    with booted(node, "+40h"):
+        send(node, add_device(node, "ecowitt", "fast"), time.time() + 9 * DAY_S, 1)
+        # The task that reports this has also examined the retention.
+        wait_until(lambda: "fast" in problems(node, "clock"))
+        assert hours_ahead(node, "park") == [[-72, None, None], [0, -72, None]]
