@@ -47,6 +47,8 @@ pub struct PinnedTable {
     pub partitions: Arc<Vec<PinnedPartition>>,
     /// Placeholders for the days that have no partition. They are pruned like real partitions.
     pub unassigned_days: Arc<Vec<PinnedPartition>>,
+    /// The partitions that damage has destroyed, and on which the privacy of no site depends.
+    pub lost: Vec<PartitionId>,
 }
 
 impl PinnedTable {
@@ -72,6 +74,7 @@ impl PinnedTable {
             version: None,
             partitions: Arc::new(partitions),
             unassigned_days,
+            lost: Vec::new(),
         }
     }
 

@@ -13,6 +13,8 @@ use overlay_host::files::{self, Access, Replacement};
 use overlay_host::shell::{self, Shell};
 use overlay_transport::cluster_key::ClusterKey;
 
+use super::state_dir::{local_joined_nodes, node_dir};
+
 const FILE_NAME: &str = "cluster.key";
 /// The maximum number of bytes read from the file.
 const FILE_BYTES_MAX: u64 = 1024;
@@ -94,9 +96,9 @@ fn read_hex_in(state_dir: &Path) -> Result<Option<String>, KeyError> {
     if !files::is_private(&file).map_err(io_error)? {
         return Err(KeyError::ReadableByOthers { path });
     }
-    let mut contents = String::new();
-    file.take(FILE_BYTES_MAX).read_to_string(&mut contents).map_err(io_error)?;
-    Ok(Some(contents.trim_end().to_owned()))
+    let mut contents = Vec::new();
+    file.take(FILE_BYTES_MAX).read_to_end(&mut contents).map_err(io_error)?;
+    Ok(Some(String::from_utf8_lossy(&contents).trim_end().to_owned()))
 }
 
 /// Reads the key as a hexadecimal string, to send to a joining node.
@@ -124,8 +126,15 @@ fn store(state_dir: &Path, key_hex: &str, overwrite: bool) -> Result<(), KeyErro
 
 /// Reads this host's key, and creates it if this is the Leader's host.
 pub fn read_or_create(config: &Config, is_leader_host: bool) -> Result<ClusterKey, KeyError> {
-    if let Some(key) = read(config)? {
-        return Ok(key);
+    match read(config) {
+        Ok(Some(key)) => return Ok(key),
+        Ok(None) => {}
+        Err(KeyError::Malformed { path }) if is_only_node(config) => {
+            tracing::warn!("{} is damaged; replacing it, because no other node uses the key", path.display());
+            let result = generate().and_then(|key_hex| write(&config.state_dir, &key_hex, true));
+            result.map_err(|source| KeyError::Io { path, source })?;
+        }
+        Err(error) => return Err(error),
     }
     let path = path(config);
     // A key created here would differ from the cluster's.
@@ -138,6 +147,15 @@ pub fn read_or_create(config: &Config, is_leader_host: bool) -> Result<ClusterKe
     let result = generate().and_then(|key_hex| write(&config.state_dir, &key_hex, false));
     result.map_err(|source| KeyError::Io { path: path.clone(), source })?;
     read(config)?.ok_or_else(|| KeyError::Io { path, source: ErrorKind::NotFound.into() })
+}
+
+/// Returns whether the cluster has one node, which has run on this host before.
+fn is_only_node(config: &Config) -> bool {
+    let id = &config.leader().id;
+    config.processes.len() == 1
+        && config.joined.is_none()
+        && node_dir(config, id).exists()
+        && local_joined_nodes(config, id).members().all(|(member, _)| member == id)
 }
 
 /// Generates a random key as a hexadecimal string.

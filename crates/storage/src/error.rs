@@ -8,6 +8,9 @@ use std::path::{Path, PathBuf};
 use overlay_core::Date;
 use overlay_core::plural::plural;
 
+/// The operating system's error for a bad sector: `ERROR_CRC` or `EIO`. It has no stable [`io::ErrorKind`].
+const BAD_SECTOR: i32 = if cfg!(windows) { 23 } else { 5 };
+
 /// An error from building, storing or loading a partition. [`Error::hint`] suggests a remedy.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -49,6 +52,9 @@ pub enum Error {
     /// A file differs from the committed one. It is never decoded or used for queries.
     #[error("the partition file {} is corrupt: {reason}", path.display())]
     CorruptPartition { path: PathBuf, reason: String },
+    /// The disk cannot return a file's bytes. The file may be intact, as when a cable is loose.
+    #[error("the disk cannot read the partition file {}", path.display())]
+    UnreadablePartition { path: PathBuf, source: io::Error },
     #[error("the summary {} is damaged or of another version; it will be computed again", .0.display())]
     InvalidSummary(PathBuf),
     /// A day's files changed after they were listed or first read.
@@ -74,16 +80,25 @@ impl Error {
         move |source| Error::Io { action, path: path.to_owned(), source }
     }
 
+    /// Acts as [`Error::io`] for reading a partition's file, where a bad sector counts as corruption.
+    pub(crate) fn partition_io(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Error {
+        move |source: io::Error| match source.raw_os_error() {
+            Some(BAD_SECTOR) => Error::UnreadablePartition { path: path.to_owned(), source },
+            _ => Error::Io { action, path: path.to_owned(), source },
+        }
+    }
+
     /// Returns whether the error only means that the dataset or its cache does not exist.
     pub fn is_not_found(&self) -> bool {
         matches!(self, Error::NoSuchDirectory(_) | Error::NoDataDirectory(_) | Error::NoCsv { .. } | Error::NoCache(_))
     }
 
-    /// Returns whether a file is corrupt or missing, so that reading it again will not help. Running out of memory or
+    /// Returns whether a file is corrupt, unreadable or missing, so that it must be replaced. Running out of memory or
     /// file descriptors does not count.
     pub fn is_corruption(&self) -> bool {
         match self {
             Error::CorruptPartition { .. } | Error::BadManifest { .. } | Error::InvalidRows(_) => true,
+            Error::UnreadablePartition { .. } => true,
             Error::Io { source, .. } => source.kind() == io::ErrorKind::NotFound,
             _ => false,
         }
@@ -118,11 +133,25 @@ impl Error {
             | Error::InvalidRows(_)
             | Error::InvalidSummary(_)
             | Error::Io { .. }
+            | Error::UnreadablePartition { .. }
             | Error::Encode { .. }
             | Error::CannotWiden(_)
             | Error::Generate { .. } => {
                 return None;
             }
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_bad_sector_is_corruption_only_when_a_partition_is_read() {
+        let path = Path::new("partition");
+        assert!(Error::partition_io("read", path)(io::Error::from_raw_os_error(BAD_SECTOR)).is_corruption());
+        assert!(!Error::partition_io("read", path)(io::Error::from(io::ErrorKind::OutOfMemory)).is_corruption());
+        assert!(!Error::io("write", path)(io::Error::from_raw_os_error(BAD_SECTOR)).is_corruption());
     }
 }

@@ -9,11 +9,11 @@
 //! removes them.
 
 use std::fs;
-use std::io::Write;
+use std::io::{ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
 use overlay_core::PartitionId;
-use overlay_host::files::{Access, FileLock, Replacement};
+use overlay_host::files::{self, Access, FileLock, Replacement};
 
 use crate::disk::{Disk, FileChange};
 use crate::error::Error;
@@ -139,6 +139,14 @@ fn is_generated_name(name: &str) -> bool {
 pub(crate) fn create_dir(dir: &Path, disk: &Disk) -> Result<(), Error> {
     let result = disk.check_allowed(FileChange::CreateDir, dir).and_then(|()| fs::create_dir_all(dir));
     result.map_err(Error::io("create the directory", dir))
+}
+
+/// Renames a directory. Succeeds if `from` does not exist. On Windows, it waits for the reads that are in progress.
+pub(crate) fn rename_dir(from: &Path, to: &Path, disk: &Disk) -> Result<(), Error> {
+    match disk.check_allowed(FileChange::Rename, from).and_then(|()| files::rename(from, to)) {
+        Err(error) if error.kind() != ErrorKind::NotFound => Err(Error::io("rename", from)(error)),
+        _ => Ok(()),
+    }
 }
 
 /// Syncs a directory, so that its entries survive a power loss.

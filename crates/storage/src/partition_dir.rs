@@ -48,9 +48,9 @@ impl PartitionDir {
     /// Reads a partition's file and checks its length and digest against the manifest.
     pub(crate) fn read(&self, entry: &PartitionEntry) -> Result<Vec<u8>, Error> {
         let path = self.dir.join(&entry.file);
-        let bytes = fs::metadata(&path).map_err(Error::io("open", &path))?.len();
+        let bytes = fs::metadata(&path).map_err(Error::partition_io("open", &path))?.len();
         check_length(entry, &path, bytes)?;
-        let file = fs::read(&path).map_err(Error::io("read", &path))?;
+        let file = fs::read(&path).map_err(Error::partition_io("read", &path))?;
         check_file(entry, &path, &file)?;
         Ok(file)
     }

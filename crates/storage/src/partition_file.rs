@@ -145,7 +145,7 @@ impl PartitionFile {
             let columns = schema.fields().iter().map(|field| FileColumn::Plain(new_empty_array(field.data_type())));
             return Ok(PartialRead { columns: columns.collect(), file_bytes: 0 });
         }
-        let file = Arc::new(Mutex::new(File::open(&self.path).map_err(Error::io("open", &self.path))?));
+        let file = Arc::new(Mutex::new(File::open(&self.path).map_err(Error::partition_io("open", &self.path))?));
         let source = CheckedPages { file, pages: Arc::clone(&self.pages), bytes_read: Arc::default() };
         let read_column = |(column, field): (&usize, &FieldRef)| {
             let values = match self.read_indexed(&source, zones, *column)? {

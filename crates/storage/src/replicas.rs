@@ -20,13 +20,12 @@ use overlay_core::partition_id::DAY_BYTES_MAX;
 use overlay_core::stats::{Bounds, PartitionStats};
 use overlay_core::table::Granularity;
 use overlay_core::{Date, PartitionId, TableSchema};
-use overlay_host::files;
 use parking_lot::{Mutex, MutexGuard, RwLock};
 
 use crate::batch_stats::batch_stats;
 use crate::disk::{Disk, FileChange};
 use crate::error::Error;
-use crate::locked_dir::{LockedDir, create_dir, encode_partition, sync_dir};
+use crate::locked_dir::{LockedDir, create_dir, encode_partition, rename_dir, sync_dir};
 use crate::manifest::{FILE_NAME, Manifest, PartitionEntry};
 use crate::parquet_file::{decode, encode};
 use crate::partition::Partition;
@@ -528,6 +527,8 @@ impl ReplicaStore {
         let to = self.quarantine_dir(id);
         self.unreferenced.write().remove(id);
         if from.exists() {
+            // This precedes the steps that fail on a read-only disk.
+            self.quarantined.write().insert(*id);
             self.delete(&to, "it is damaged, and a later replica is quarantined in its place")?;
         }
         rename_dir(&from, &to, &self.disk)?;
@@ -535,9 +536,22 @@ impl ReplicaStore {
         Ok(())
     }
 
+    /// Quarantines a replica only until the store is opened again, because its files may be intact.
+    pub fn quarantine_until_restart(&self, id: &PartitionId) {
+        let _guard = self.lock_directory(id);
+        if self.healthy.write().remove(id).is_some() {
+            self.quarantined.write().insert(*id);
+        }
+    }
+
     /// Returns whether a replica is quarantined and has not been replaced since.
     pub fn is_quarantined(&self, id: &PartitionId) -> bool {
         self.quarantined.read().contains(id)
+    }
+
+    /// Returns whether any replica is quarantined.
+    pub fn has_quarantined(&self) -> bool {
+        !self.quarantined.read().is_empty()
     }
 
     /// Deletes a replica. Scans that are still reading it fail with an error that names the file.
@@ -574,14 +588,6 @@ impl ReplicaStore {
 
     fn quarantine_dir(&self, id: &PartitionId) -> PathBuf {
         self.dir.join(format!("{id}{CORRUPT_SUFFIX}"))
-    }
-}
-
-/// Renames a directory. Succeeds if `from` does not exist. On Windows, it waits for the reads that are in progress.
-fn rename_dir(from: &Path, to: &Path, disk: &Disk) -> Result<(), Error> {
-    match disk.check_allowed(FileChange::Rename, from).and_then(|()| files::rename(from, to)) {
-        Err(error) if error.kind() != ErrorKind::NotFound => Err(Error::io("rename", from)(error)),
-        _ => Ok(()),
     }
 }
 

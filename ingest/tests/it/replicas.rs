@@ -130,6 +130,19 @@ fn corrupt_replica_is_quarantined_until_replaced() {
 }
 
 #[test]
+fn unreadable_replica_is_tried_again_after_a_restart() {
+    let fixture = new_fixture();
+    let id = fixture.entry(0).id;
+    let replicas = fixture.open_store();
+    replicas.store(&fixture.replica(0)).unwrap();
+    replicas.quarantine_until_restart(&id);
+    assert!(replicas.is_quarantined(&id) && replicas.ids().is_empty());
+    assert_eq!(fixture.open_store().ids(), [id]);
+    replicas.store(&fixture.replica(0)).unwrap();
+    assert!(!replicas.is_quarantined(&id));
+}
+
+#[test]
 fn rejects_invalid_replica_manifest() {
     let fixture = new_fixture();
     let text = fixture.replica(0).header().to_bytes();

@@ -46,12 +46,18 @@ fn rows_are_visible_at_once_and_flushed_by_age() {
     });
     assert_eq!((stored(&mut cluster), cluster.segments("a").len()), ((0, true), 1));
     cluster.advance(300);
-    cluster.write("a", &[("t,s=y v=1i", 0)]);
+    cluster.call("a", async |_| {
+        let lines = Vec::from_iter((71..4096).map(|number| format!("t,s=x v=1i {}", START_S + number)));
+        assert_eq!(post("a", &lines.join("\n")).await.unwrap().0, 204);
+    });
     cluster.advance(305);
-    assert_eq!((stored(&mut cluster), cluster.segments("a").len()), ((71, true), 0));
-    cluster.advance(300);
-    assert_eq!((stored(&mut cluster), fs::read_dir(cluster.wal_dir("a")).unwrap().count()), ((71, false), 0));
-    assert_eq!(cluster.query("a", "SELECT count(*) FROM t").unwrap(), "71");
+    assert_eq!(stored(&mut cluster), (0, true), "fewer than 4,096 rows wait for an hour");
+    cluster.write("a", &[("t,s=y v=1i", 0)]);
+    cluster.advance(5);
+    assert_eq!((stored(&mut cluster), cluster.segments("a").len()), ((4096, true), 0));
+    cluster.advance(600);
+    assert_eq!((stored(&mut cluster), fs::read_dir(cluster.wal_dir("a")).unwrap().count()), ((4096, false), 0));
+    assert_eq!(cluster.query("a", "SELECT count(*) FROM t").unwrap(), "4096");
 }
 
 /// From 100 tables on, concurrent writes wait for a common placement.

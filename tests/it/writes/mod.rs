@@ -1,6 +1,7 @@
 //! Tests of changes to stored data.
 //!
 //! - `imported_tables`, `append_cost`: tables written through the cluster.
+//! - `damage`: damaged logs and partitions on a single node of a `live_cluster`.
 //! - `disks`: damaged state files, full disks and the deletion of superseded files.
 //! - `large_partitions`: which partitions a write rewrites.
 //! - `live`, `live_faults`: the log of small writes, step by step and under random faults, on a `live_cluster`.
@@ -17,6 +18,7 @@
 
 pub mod append_cost;
 pub mod compaction;
+pub mod damage;
 pub mod disks;
 pub mod failover_time;
 pub mod fencing;

@@ -5,6 +5,7 @@
 
 use overlay_air_rules::site_status::SiteStatus;
 use overlay_core::api::sql_state::SqlError;
+use overlay_planner::tables::provider::SKIP_LOST;
 use overlay_planner::tables::query_tables::QueryTable;
 
 use crate::model::layout::{AIRNOW, DECLARED_SOURCE};
@@ -27,17 +28,30 @@ pub struct Sites<'a> {
     is_partial: bool,
     /// Limits the readings to the last hours, apart from earlier ones that may still give a site its status.
     hours: Option<i64>,
+    /// Whether damage has destroyed readings.
+    has_lost_rows: bool,
+    /// Whether the query describes the present, to which those matter only within `hours`.
+    is_state: bool,
 }
 
 impl<'a> Sites<'a> {
     /// Prepares the queries over the last `hours`, or over all readings.
     pub fn new(network: PinnedNetwork<'a>, hours: Option<i64>) -> Result<Sites<'a>, SqlError> {
         let described = network.site_tables();
+        let has_lost_rows = network.members.iter().any(|member| !member.table.table.pinned().lost.is_empty());
         let mut tables = Vec::new();
         for member in network.members {
             tables.push(SqlLayout::render(&member.table.name, member.layout, &described)?);
         }
-        Ok(Sites { tables, described, flags: network.flags, is_partial: network.is_partial, hours })
+        Ok(Sites {
+            tables,
+            described,
+            flags: network.flags,
+            is_partial: network.is_partial,
+            hours,
+            has_lost_rows,
+            is_state: false,
+        })
     }
 
     /// Returns the query of `NAME_sites`.
@@ -57,7 +71,8 @@ impl<'a> Sites<'a> {
 
     /// Returns the query of `NAME_site_states`. It includes the sites that have no readings, except with `hours`, where
     /// the status that their earlier readings state would be unknown.
-    pub fn states(&self) -> String {
+    pub fn states(mut self) -> String {
+        self.is_state = true;
         let (properties, join) = self.properties(if self.is_partial || self.hours.is_some() { "LEFT" } else { "FULL" });
         let [id, since_utc] = match self.described.is_empty() {
             true => ["id::text", "to_timestamp_seconds(NULL::bigint)"],
@@ -154,7 +169,16 @@ impl<'a> Sites<'a> {
     }
 
     fn period(&self, table: &SqlLayout<'_>) -> String {
-        self.hours.map_or("true".to_owned(), |hours| format!("{} >= now() - INTERVAL '{hours} hours'", table.time))
+        match self.hours {
+            Some(hours) => format!("{} >= now() - INTERVAL '{hours} hours'", table.time),
+            None if self.is_state => self.surviving(table),
+            None => "true".to_owned(),
+        }
+    }
+
+    /// Returns the condition that treats lost readings like expired ones.
+    fn surviving(&self, table: &SqlLayout<'_>) -> String {
+        if self.has_lost_rows { format!("{SKIP_LOST}(to_unixtime({}))", table.time) } else { "true".to_owned() }
     }
 
     /// Summarizes the rows of each site, position and parameter. The inner grouping has only stored columns, and each
@@ -200,10 +224,11 @@ impl<'a> Sites<'a> {
         Some(format!(
             r#"SELECT {source}, {site_id}, NULL, 0, 0, NULL, NULL, NULL, NULL, {status}::text, NULL, {last}, NULL FROM (
                 SELECT {columns}max({time}) AS "last time" FROM {table}
-                WHERE NOT ({period}) AND {column} IS NOT NULL
+                WHERE NOT ({period}) AND {column} IS NOT NULL AND {surviving}
                     AND {site_id} IN (SELECT id FROM ({recent}) AS recent GROUP BY id HAVING count(status) = 0)
                 GROUP BY ALL
             ) AS grouped {join}"#,
+            surviving = self.surviving(of),
             status = of.site.status,
             last = of.start(r#""last time""#),
             columns = of.series_columns(),

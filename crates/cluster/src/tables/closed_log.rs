@@ -1,25 +1,29 @@
 //! The catalog's record of a log that was closed before all its copies were read.
 //!
 //! A copy that was unreachable may have records that the table lacks. It is kept until the Leader has read it. If no
-//! copy that was read was intact, the table has a *gap*, and its results are incomplete.
+//! copy that was read was intact, the table has a *gap*, and the results that may need its rows are incomplete. A gap
+//! can also stand for a partition whose only file is damaged.
 //!
 //! Invariant: no statement removes or changes rows while a table has a gap, so adding its rows reverts nothing.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
 
-use overlay_core::NodeId;
 use overlay_core::ids::join_ids;
 use overlay_core::stats::Bounds;
+use overlay_core::{Date, NodeId, PartitionId};
 use serde::{Deserialize, Serialize};
 
 use super::catalog::{Proposal, TableCatalog};
 use super::entry::{ChangeSummary, TableEntry};
 use super::log::TableLog;
-use super::writes::{Author, TableError};
+use super::writes::{Author, PartitionWrite, TableError};
 
 /// The maximum number of closed logs of a table. Each recovery without one of the copies adds one.
 pub(super) const CLOSED_LOGS_MAX: usize = 16;
+
+/// The start of a gap whose oldest row is unknown: the year 1900, in Unix seconds.
+pub const EARLIEST_LOST_S: i64 = -2_208_988_800;
 
 /// The number of a segment, and an offset in it. Intact copies have the same bytes at the same position.
 pub type LogPosition = (u64, u64);
@@ -39,6 +43,12 @@ pub struct ClosedLog {
     /// with such rows was unavailable.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deferred_s: Option<Bounds<i64>>,
+    /// If set, damage has caused the gap, and its rows are within these Unix times in seconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lost_s: Option<Bounds<i64>>,
+    /// The damaged partition for which the gap stands, if any. Its `log` then has no nodes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub partition: Option<PartitionId>,
 }
 
 // `Bounds` lacks this only because it may have floats.
@@ -47,7 +57,27 @@ impl Eq for ClosedLog {}
 impl ClosedLog {
     /// Describes a log of which no copy has been read.
     pub fn unread(log: &TableLog) -> ClosedLog {
-        ClosedLog { log: log.clone(), offset: 0, is_gap: true, has_later_edits: false, deferred_s: None }
+        ClosedLog {
+            log: log.clone(),
+            offset: 0,
+            is_gap: true,
+            has_later_edits: false,
+            deferred_s: None,
+            lost_s: None,
+            partition: None,
+        }
+    }
+
+    /// Describes the gap in `table`, with its times if they are known, and its remedies.
+    pub fn describe(&self, table: &str) -> String {
+        let Some(times) = self.lost_s else { return describe_gap(table, &self.log.nodes) };
+        let name = table.split_once('@').map_or(table, |(name, _side)| name);
+        let repair = if self.partition.is_some() { "run `overlay restore BACKUP --repair`, or " } else { "" };
+        format!(
+            "table {table:?} may lack rows {}, because a file is damaged; {repair}give up those \
+             rows with `overlay table resolve {name} --abandon-log`",
+            describe_times(times)
+        )
     }
 
     /// Returns the state after the records on `nodes` were added. `end` is their end, if one of the copies was intact.
@@ -57,6 +87,8 @@ impl ClosedLog {
             next.advance(end);
             next.is_gap = false;
             next.deferred_s = None;
+            next.lost_s = None;
+            next.partition = None;
         }
         // A damaged copy is kept during a gap, because an operator may repair it.
         if !next.is_gap {
@@ -108,6 +140,18 @@ pub fn describe_gap(table: &str, nodes: &[NodeId]) -> String {
     )
 }
 
+/// Describes the days in UTC that Unix times in seconds cover, as in "from 2024-05-01 to 2024-05-03".
+pub fn describe_times(times_s: Bounds<i64>) -> String {
+    let [first, last] = [times_s.min, times_s.max].map(|time| Date::from_unix_seconds(time).unwrap_or(Date::NONE));
+    if times_s.min <= EARLIEST_LOST_S {
+        format!("up to {last}")
+    } else if first == last {
+        format!("on {first}")
+    } else {
+        format!("from {first} to {last}")
+    }
+}
+
 impl Proposal {
     /// Records how much of the log that the change closes has been read.
     pub fn add_closed_log(&mut self, closed: ClosedLog) {
@@ -118,6 +162,8 @@ impl Proposal {
             if dropped.is_gap {
                 // A gap without nodes stands for both, and only an operator can end it.
                 logs[0].log.nodes.clear();
+                logs[0].lost_s = logs[0].lost_s.zip(dropped.lost_s).map(|(kept, other)| kept.hull(other));
+                logs[0].partition = None;
             }
         }
         logs.push(closed);
@@ -138,6 +184,23 @@ impl Proposal {
 }
 
 impl TableCatalog {
+    /// Proposes to replace a damaged partition by a gap with its times, if the table still has it.
+    pub fn replace_by_gap(&self, name: &str, id: PartitionId, author: &Author) -> Result<Proposal, TableError> {
+        let entry = self.get_existing(name)?;
+        let version = entry.current().ok_or_else(|| TableError::Unknown(name.to_owned()))?;
+        let (lost, partitions): (Vec<_>, Vec<_>) =
+            version.partitions.iter().cloned().partition(|partition| partition.metadata.id == id);
+        let write = PartitionWrite { partitions, is_complete: true, ..PartitionWrite::new(version.schema.clone()) };
+        let mut proposal = self.write(name, write, author)?;
+        if let Some(lost) = lost.first() {
+            let opened_by = proposal.0[0].1.stamp.clone();
+            let log = TableLog { id: author.change.0, opened_by, nodes: Vec::new(), first_segment: 0 };
+            let lost_s = lost.metadata.stats.as_ref().and_then(|stats| stats.time_bounds(&version.schema));
+            proposal.add_closed_log(ClosedLog { lost_s, partition: Some(id), ..ClosedLog::unread(&log) });
+        }
+        Ok(proposal)
+    }
+
     /// Proposes to record that further copies of a closed log have been read, and had no rows to add.
     pub fn update_closed_log(&self, name: &str, closed: &ClosedLog, author: &Author) -> Result<Proposal, TableError> {
         self.get_existing(name)?;
@@ -164,6 +227,11 @@ impl TableEntry {
     /// Returns the logs whose rows may be missing.
     pub fn gaps(&self) -> impl Iterator<Item = &TableLog> {
         self.closed_logs.iter().filter(|closed| closed.is_gap).map(|closed| &closed.log)
+    }
+
+    /// Returns the oldest gap.
+    pub fn first_gap(&self) -> Option<&ClosedLog> {
+        self.closed_logs.iter().find(|closed| closed.is_gap)
     }
 
     /// Returns the closed log with this id.

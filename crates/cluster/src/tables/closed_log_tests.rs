@@ -122,6 +122,22 @@ fn gap_outlasts_the_limit_of_closed_logs() {
 }
 
 #[test]
+fn oldest_gaps_are_combined_with_their_times_at_the_limit() {
+    let (a, _) = with_open_log();
+    let log = entry(&a).log.clone().unwrap();
+    let mut proposal = Proposal(vec![("t".to_owned(), std::sync::Arc::new(entry(&a).clone()))]);
+    for time in 0..=CLOSED_LOGS_MAX as i64 {
+        let mut gap = ClosedLog::unread(&log);
+        gap.log.id = time as u64;
+        gap.lost_s = Some(overlay_core::stats::Bounds { min: time, max: time });
+        proposal.add_closed_log(gap);
+    }
+    let logs = &proposal.0[0].1.closed_logs;
+    assert_eq!(logs.len(), CLOSED_LOGS_MAX);
+    assert_eq!(logs[0].lost_s.map(|times| [times.min, times.max]), Some([0, 1]));
+}
+
+#[test]
 fn merge_ends_a_gap_only_if_another_side_has_read_an_intact_copy() {
     for (end, has_later_log) in [(None, false), (Some((0, 10)), false), (Some((0, 10)), true)] {
         let (mut a, mut b) = with_open_log();

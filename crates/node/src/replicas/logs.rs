@@ -12,15 +12,16 @@ use arrow::array::RecordBatch;
 use bytes::Bytes;
 use futures::future::join_all;
 use overlay_cluster::routing::path::{Path, shortest};
-use overlay_cluster::tables::{ClosedLog, LogPosition, TableLog};
+use overlay_cluster::tables::{ClosedLog, EARLIEST_LOST_S, LogPosition, TableLog};
 use overlay_core::NodeId;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
+use overlay_core::stats::Bounds;
 use overlay_membership::context::NodeContext;
 use overlay_rpc::peer_link::{PeerLink, PeerLinks};
 use overlay_runtime::environment::Threads;
 use overlay_runtime::periodic;
-use overlay_storage::log::{Append, LogStore, SyncedLengths, decode_records};
+use overlay_storage::log::{Append, LogStore, SyncedLengths, decode_segment};
 use overlay_transport::services::{LogCall, LogOperation, LogReply};
 use tokio::time::Instant;
 
@@ -35,6 +36,8 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 const UNLISTED_RETENTION: Duration = Duration::from_secs(3600);
 /// The interval at which segments are synced whose records have shared a sync.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(10);
+/// How far a lost row whose time is unknown is assumed to be ahead of the clock, at most.
+const LOST_LEAD_S: i64 = 86_400;
 
 /// Serves this node's copies, and calls the nodes that have the others.
 pub struct LogReplicas {
@@ -54,12 +57,14 @@ pub struct LogContent {
     pub end: Option<LogPosition>,
     /// The nodes that have responded, even if their copy is damaged or missing.
     pub nodes: Vec<NodeId>,
+    /// The Unix times in seconds of the rows that the damaged copies lack, unless an unread copy leaves them open.
+    pub lost_s: Option<Bounds<i64>>,
 }
 
 impl LogContent {
     /// Returns the state of `log` once it is closed with these records.
     pub fn closing(&self, log: &TableLog) -> ClosedLog {
-        ClosedLog::unread(log).after_reading(&self.nodes, self.end)
+        ClosedLog { lost_s: self.lost_s, ..ClosedLog::unread(log) }.after_reading(&self.nodes, self.end)
     }
 
     /// Returns the position at which the last record ends.
@@ -102,6 +107,7 @@ impl LogReplicas {
             if copy.end.is_none() {
                 tracing::warn!(table, %node, records = copy.records.len(), "a copy of the log is damaged or missing");
                 salvaged.extend(copy.records);
+                content.lost_s = content.lost_s.or(copy.lost_s);
             } else if copy.end > content.end {
                 // A directory that was restored from a backup looks intact, but has only a prefix.
                 content.records = copy.records;
@@ -114,16 +120,28 @@ impl LogReplicas {
         content.records.extend(salvaged);
         if content.end.is_some() {
             content.end = content.end.max(content.last_position());
+        } else if content.lost_s.is_none() && self.node.membership.topology().members.len() == 1 {
+            content.lost_s = Some(self.times_until_now(table));
         }
         content
     }
 
+    /// Returns the times that the rows written to a table so far can have. The clock may be behind after a power loss.
+    fn times_until_now(&self, table: &str) -> Bounds<i64> {
+        let membership = &self.node.membership;
+        let changed_ms = membership.catalog().current().entry(table).map_or(0, |entry| entry.changed_at);
+        let now_s = (membership.unix_ms().max(changed_ms) / 1000).cast_signed();
+        Bounds { min: EARLIEST_LOST_S, max: now_s + LOST_LEAD_S }
+    }
+
     async fn read_copy(&self, node: &NodeId, log: &TableLog) -> Result<LogContent, Failure> {
         let mut content = LogContent::default();
-        let mut is_damaged = false;
+        let mut has_unknown_loss = false;
+        let mut lost = Vec::new();
         let mut is_torn = false;
         let mut ends = BTreeMap::new();
         let sealed = self.call(node, log.id, 0, LogOperation::Seal).await?;
+        let synced = SyncedLengths::decode(&sealed.data);
         let unflushed = sealed.segments.into_iter().filter(|number| *number >= log.first_segment);
         for (number, expected) in unflushed.zip(log.first_segment..) {
             let mut bytes = Vec::new();
@@ -135,16 +153,22 @@ impl LogReplicas {
                 }
                 bytes.extend_from_slice(&fragment.data);
             }
-            let records = self.threads.run_blocking(move || decode_records(&bytes)).await;
+            let synced_bytes = synced.unwrap_or_default().of_segment(number);
+            let records = self.threads.run_blocking(move || decode_segment(&bytes, synced_bytes)).await;
             let records = records.map_err(|error| self.node.fail(Reason::Panic, error.to_string()))?;
             // Only the last segment can be torn.
-            is_damaged |= records.is_damaged || is_torn || number != expected;
+            has_unknown_loss |= (records.is_damaged && records.lost_s.is_none()) || is_torn || number != expected;
+            lost.extend(records.lost_s);
             is_torn = records.is_torn;
-            ends.extend(records.ends.last().map(|end| (number, *end)));
+            // A segment that is too short counts as damaged, which leaves only the missing ones to be found.
+            ends.insert(number, synced_bytes);
             content.records.extend(records.ends.into_iter().map(|end| (number, end)).zip(records.batches));
         }
-        let synced = SyncedLengths::decode(&sealed.data);
-        if !is_damaged && synced.is_some_and(|synced| synced.are_reached(log.first_segment, &ends)) {
+        if has_unknown_loss || !synced.is_some_and(|synced| synced.are_reached(log.first_segment, &ends)) {
+            return Ok(content);
+        }
+        content.lost_s = lost.into_iter().reduce(Bounds::hull);
+        if content.lost_s.is_none() {
             content.end = Some(content.last_position().unwrap_or((log.first_segment, 0)));
         }
         Ok(content)
@@ -178,6 +202,7 @@ impl LogReplicas {
         if let Some(link) = self.next_link(&call.path)? {
             return link.call_log(call, CALL_TIMEOUT).await;
         }
+        let _write = self.node.membership.state_dir().disk().begin_write();
         let LogCall { path: _, log, segment, operation } = call;
         let unusable = || self.node.fail(Reason::ReplicaUnavailable, format!("{} has no usable copy", self.node.me()));
         if let LogOperation::Append(record) = operation {
@@ -187,6 +212,7 @@ impl LogReplicas {
             return is_appended.then(LogReply::default).ok_or_else(unusable);
         }
         let store = Arc::clone(&self.store);
+        let is_write = matches!(operation, LogOperation::Create(_));
         let apply = move || -> Result<Option<LogReply>, overlay_storage::Error> {
             let mut reply = LogReply::default();
             match (operation, store.get(log)) {
@@ -207,7 +233,10 @@ impl LogReplicas {
         };
         let outcome = self.threads.run_blocking(apply).await;
         let outcome = outcome.map_err(|error| self.node.fail(Reason::ShuttingDown, error.to_string()))?;
-        outcome.map_err(|error| self.disk_failure(error))?.ok_or_else(unusable)
+        // A sector that cannot be read does not keep the node from storing readings.
+        outcome
+            .map_err(|error| if is_write { self.disk_failure(error) } else { to_failure(error) })?
+            .ok_or_else(unusable)
     }
 
     fn disk_failure(&self, error: overlay_storage::Error) -> Failure {
@@ -276,8 +305,13 @@ impl LogReplicas {
         let store = Arc::clone(&self.store);
         let delete = move || {
             let mut has_succeeded = true;
+            let open_logs = BTreeMap::from_iter(catalog.logs().into_iter().map(|(table, log)| (log.id, (table, log))));
             for (id, copy) in copies {
-                let description = serde_json::from_slice::<(String, TableLog)>(&copy.description);
+                // The description has no checksum, and a changed bit must not make an open log look closed.
+                let description = match open_logs.get(&id) {
+                    Some((table, log)) if catalog.entry(table).is_some() => Ok((table.clone(), TableLog::clone(log))),
+                    _ => serde_json::from_slice::<(String, TableLog)>(&copy.description),
+                };
                 let outcome =
                     match description.map_or(Some(0), |(table, log)| catalog.first_needed_segment(&table, &log)) {
                         Some(first_needed) if !(old.contains(&id) && copy.is_empty()) => copy.truncate(first_needed),

@@ -48,7 +48,9 @@ pub fn log_deletion(dir: &Path, reason: &str) {
 pub fn quarantine(replicas: &ReplicaStore, id: &PartitionId, cause: &Error) {
     let date = id.date;
     tracing::error!(%date, %cause, "the local replica of the partition is corrupt; quarantining and recreating it");
-    if let Err(error) = replicas.quarantine(id) {
+    if matches!(cause, Error::UnreadablePartition { .. }) {
+        replicas.quarantine_until_restart(id);
+    } else if let Err(error) = replicas.quarantine(id) {
         tracing::warn!(%date, %error, "cannot quarantine the corrupt replica");
     }
 }

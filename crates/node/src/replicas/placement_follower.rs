@@ -85,6 +85,8 @@ pub async fn follow_placement(
     let mut retries = Retries::new();
     let mut polls = periodic(POLL_INTERVAL);
     loop {
+        // This round sees all changes so far, whatever has started it.
+        changes.mark_unchanged();
         let placement = placements.borrow_and_update().clone();
         if let Some(placement) = &placement {
             loader.follow_history();

@@ -31,6 +31,9 @@ use overlay_sql::walk::Walk;
 
 use crate::tables::string_in_list::to_in_list;
 
+/// The function that, as a condition of a scan, omits the table's [lost](PinnedTable::lost) partitions.
+pub const SKIP_LOST: &str = "skip_lost";
+
 /// A table as seen by one query.
 #[derive(Debug)]
 pub struct OverlayTable {
@@ -133,8 +136,10 @@ impl OverlayTable {
         filters: &[Expr],
         limit: Option<usize>,
     ) -> Result<OverlayScanExec> {
+        let skips_lost = filters.iter().any(is_skip_lost);
         let filters = filters
             .iter()
+            .filter(|filter| !is_skip_lost(filter))
             .map(|filter| state.create_physical_expr(self.with_time_ranges(filter.clone())?, &self.df_schema))
             .collect::<Result<Vec<_>>>()?;
         let predicate = conjunction_opt(filters.iter().map(|filter| {
@@ -142,7 +147,10 @@ impl OverlayTable {
             list.filter(|_| self.context.scan_path != ScanPath::Reference).unwrap_or_else(|| Arc::clone(filter))
         }));
         let projection = projection.cloned().unwrap_or_else(|| (0..self.schema.fields().len()).collect());
-        let (partitions, pruned) = self.prune(&self.pinned.partitions, predicate.as_ref());
+        let (mut partitions, mut pruned) = self.prune(&self.pinned.partitions, predicate.as_ref());
+        if skips_lost {
+            pruned.extend(partitions.extract_if(.., |partition| self.pinned.lost.contains(&partition.id)));
+        }
         let schema = Arc::new(self.schema.project(&projection)?);
         let scan = ZoneScan {
             table: self.pinned.schema.clone(),
@@ -187,6 +195,10 @@ impl OverlayTable {
             |list: Vec<(&PinnedPartition, bool)>| list.into_iter().map(|(partition, _)| partition.clone()).collect();
         (to_partitions(retained), to_partitions(pruned))
     }
+}
+
+fn is_skip_lost(filter: &Expr) -> bool {
+    matches!(filter, Expr::ScalarFunction(call) if call.name() == SKIP_LOST)
 }
 
 #[async_trait]

@@ -4,6 +4,8 @@
 //! A torn record is therefore always the last one.
 
 mod redo;
+mod segment;
+mod small_records;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs::{self, File};
@@ -14,16 +16,16 @@ use std::sync::Arc;
 use arrow::array::RecordBatch;
 use arrow::error::ArrowError;
 use arrow::ipc::MetadataVersion;
-use arrow::ipc::reader::StreamReader;
 use arrow::ipc::writer::{IpcWriteOptions, StreamWriter};
 use bytes::Bytes;
 use overlay_columnar::encoding::checksum;
 use overlay_core::TableSchema;
-use overlay_core::lengths::to_u32;
 use overlay_host::files::WritableFile;
 use parking_lot::{Mutex, MutexGuard};
 
 use self::redo::{Placed, RedoFiles};
+use self::segment::{HEADER_BYTES, write_header};
+pub use self::segment::{Label, Records, decode_records, decode_segment};
 use crate::Error;
 use crate::disk::{Disk, FileChange};
 use crate::locked_dir::{create_dir, sync_dir};
@@ -31,7 +33,6 @@ use crate::rows::concat_rows;
 
 const DESCRIPTION_FILE: &str = "_log.json";
 const SYNCED_FILE: &str = "_synced";
-const HEADER_BYTES: usize = 16;
 /// The smallest alignment that Arrow allows. Its default of 64 bytes would double the size of a one-row record.
 const BUFFER_ALIGNMENT: usize = 8;
 
@@ -71,13 +72,13 @@ impl Changes {
     /// Encodes the changes as one record.
     pub fn encode(&self, schema: &TableSchema) -> Result<Vec<u8>, ArrowError> {
         if self.updated.num_rows() == 0 {
-            return encode_record(&self.inserted);
+            return encode_for_log(&self.inserted);
         }
         let parts = [self.overwritten.clone(), self.updated.clone(), self.inserted.clone()];
         let counts = PART_KEYS.iter().zip(&parts).map(|(key, part)| ((*key).to_owned(), part.num_rows().to_string()));
         let counts: HashMap<String, String> = counts.collect();
         let with_counts = schema.arrow().as_ref().clone().with_metadata(counts);
-        encode_record(&RecordBatch::try_new(Arc::new(with_counts), concat_rows(schema, &parts)?.columns().to_vec())?)
+        encode_for_log(&RecordBatch::try_new(Arc::new(with_counts), concat_rows(schema, &parts)?.columns().to_vec())?)
     }
 
     /// Returns the rows as they are after the changes.
@@ -101,58 +102,15 @@ pub fn encode_record(rows: &RecordBatch) -> Result<Vec<u8>, ArrowError> {
     Ok(record)
 }
 
-/// Fills in the first [`HEADER_BYTES`] of a record.
-fn write_header(record: &mut [u8]) {
-    let length = to_u32(record.len() - HEADER_BYTES).to_le_bytes();
-    let payload_checksum = checksum(&record[HEADER_BYTES..]);
-    record[..4].copy_from_slice(&length);
-    record[4..8].copy_from_slice(&checksum(&length).to_le_bytes()[..4]);
-    record[8..HEADER_BYTES].copy_from_slice(&payload_checksum.to_le_bytes());
-}
-
-/// The intact records of a segment.
-#[derive(Debug, Default, PartialEq)]
-pub struct Records {
-    pub batches: Vec<RecordBatch>,
-    /// The offset at which the record of each batch ends.
-    pub ends: Vec<u64>,
-    /// Whether the segment ends with bytes that are no record, as after a crash during an append.
-    pub is_torn: bool,
-    /// Whether such bytes precede an intact record, which no crash can cause.
-    pub is_damaged: bool,
-}
-
-/// Decodes a segment, skipping whatever is not an intact record.
-pub fn decode_records(mut bytes: &[u8]) -> Records {
-    let mut records = Records::default();
-    let total = bytes.len();
-    while !bytes.is_empty() {
-        let decoded = decode_first(bytes);
-        records.is_damaged |= records.is_torn && decoded.is_some();
-        records.is_torn = decoded.is_none();
-        bytes = &bytes[decoded.as_ref().map_or(1, |(_, length)| *length)..];
-        if let Some((batch, _)) = decoded {
-            records.batches.push(batch);
-            records.ends.push((total - bytes.len()) as u64);
-        }
+/// Like [`encode_record`], but compresses a small record.
+fn encode_for_log(rows: &RecordBatch) -> Result<Vec<u8>, ArrowError> {
+    let mut record = encode_record(rows)?;
+    if let Some(compressed) = small_records::compress(rows, &record[HEADER_BYTES..]) {
+        record.truncate(HEADER_BYTES);
+        record.extend(compressed);
+        write_header(&mut record);
     }
-    records
-}
-
-/// Returns the rows and the length of the record with which `bytes` start.
-fn decode_first(bytes: &[u8]) -> Option<(RecordBatch, usize)> {
-    let payload = first_payload(bytes)?;
-    let batch = StreamReader::try_new(payload, None).ok()?.next()?.ok()?;
-    Some((batch, HEADER_BYTES + payload.len()))
-}
-
-/// Returns the payload of the record with which `bytes` start, if that is intact.
-fn first_payload(bytes: &[u8]) -> Option<&[u8]> {
-    let (length, rest) = bytes.split_first_chunk::<4>()?;
-    let rest = rest.strip_prefix(&checksum(length).to_le_bytes()[..4])?;
-    let (payload_checksum, rest) = rest.split_first_chunk::<8>()?;
-    let payload = rest.get(..u32::from_le_bytes(*length) as usize)?;
-    (checksum(payload) == u64::from_le_bytes(*payload_checksum)).then_some(payload)
+    Ok(record)
 }
 
 /// The lengths up to which the last two segments of a copy were synced. No earlier segment is unflushed.
@@ -173,10 +131,20 @@ impl SyncedLengths {
         (lengths.encode() == bytes).then_some(lengths)
     }
 
+    /// Returns the length up to which a segment is known to have been synced.
+    pub fn of_segment(self, segment: u64) -> u64 {
+        if self.segment.checked_sub(1) == Some(segment) { self.previous_bytes } else { self.end_of(segment) }
+    }
+
     /// Returns whether a copy has all that it synced from `first_segment` on, given where its segments' records end.
     pub fn are_reached(self, first_segment: u64, ends: &BTreeMap<u64, u64>) -> bool {
         let synced = [(self.segment.saturating_sub(1), self.previous_bytes), (self.segment, self.bytes)];
         synced.iter().all(|(segment, bytes)| *segment < first_segment || ends.get(segment).unwrap_or(&0) >= bytes)
+    }
+
+    /// Returns the offset of the next record in `segment`, which is the last segment or a new one.
+    fn end_of(self, segment: u64) -> u64 {
+        if segment == self.segment { self.bytes } else { 0 }
     }
 
     fn add(&mut self, segment: u64, bytes: u64) {
@@ -334,14 +302,16 @@ struct Unsynced<'a> {
 impl<'a> Unsynced<'a> {
     fn placed(&self) -> Placed<'a> {
         let Append { log, segment, record } = self.append;
-        let synced = self.state.synced;
-        let offset = if synced.segment == *segment { synced.bytes } else { 0 };
+        let offset = self.state.synced.end_of(*segment);
         Placed { log: *log, segment: *segment, offset, record }
     }
 
     /// Syncs the segment unless the record `is_durable` already, and lets the copy take the next one.
     fn finish(mut self, is_durable: bool) -> Result<(), Error> {
         if !is_durable {
+            let Placed { offset, record, .. } = self.placed();
+            // The record does not depend on the zeros, for which a full disk may have no room.
+            let _ = self.file.write_all(&vec![0; small_records::padding_bytes(offset, record.len() as u64)]);
             let path = self.copy.path(self.append.segment);
             let sync = self.copy.disk.check_allowed(FileChange::Sync, &path).and_then(|()| self.file.sync());
             sync.map_err(Error::io("append to", &path))?;
@@ -360,7 +330,8 @@ impl LogCopy {
     /// Writes a record to the end of its segment. Returns `None` if the copy is sealed.
     fn write<'a>(&'a self, append: &'a Append) -> Result<Option<Unsynced<'a>>, Error> {
         let mut state = self.state.lock();
-        if state.is_sealed {
+        // The end of an earlier segment is unknown, so a delayed record would overwrite others.
+        if state.is_sealed || append.segment < state.synced.segment {
             return Ok(None);
         }
         state.is_sealed = true;
@@ -373,7 +344,8 @@ impl LogCopy {
         }
         let write = || -> io::Result<WritableFile> {
             self.disk.check_allowed(FileChange::Write, &path)?;
-            let mut file = WritableFile::append(&path)?;
+            let mut file = WritableFile::open(&path)?;
+            file.seek(SeekFrom::Start(state.synced.end_of(append.segment)))?;
             file.write_all(&append.record)?;
             Ok(file)
         };
@@ -394,9 +366,9 @@ impl LogCopy {
         match fs::read(&path) {
             Err(error) if error.kind() != ErrorKind::NotFound => Err(Error::io("read", &path)(error)),
             Err(_) if self.description.is_empty() => Ok(Vec::new()),
-            // The loss of this file alone does not invalidate the records, which have their own checksums.
+            // Damage to this file alone does not invalidate the records, which have their own checksums.
             Err(_) => Ok(SyncedLengths::default().encode()),
-            Ok(bytes) => Ok(bytes),
+            Ok(bytes) => Ok(SyncedLengths::decode(&bytes).unwrap_or_default().encode()),
         }
     }
 
@@ -516,6 +488,21 @@ mod tests {
     }
 
     #[test]
+    fn zeros_that_extend_a_segment_are_not_a_torn_record() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = LogStore::open(dir.path().to_owned(), &Disk::default()).unwrap();
+        store.create(0, b"{}").unwrap();
+        let count = (40_000 / record(0).len()) as i64;
+        for value in 0..count {
+            assert!(store.append(&[appending(0, value)]).remove(0).unwrap());
+        }
+        assert_eq!(fs::metadata(store.get(0).unwrap().path(0)).unwrap().len(), 64 << 10);
+        let records = read_all(&store, 0);
+        assert_eq!(records.batches, Vec::from_iter((0..count).map(batch)));
+        assert!(!records.is_torn && !records.is_damaged);
+    }
+
+    #[test]
     fn segments_are_synced_if_the_shared_sync_fails() {
         let dir = tempfile::tempdir().unwrap();
         let fails = |path: &Path| path.ends_with("0.redo") || path.ends_with("0000000000000001/0.log");
@@ -544,27 +531,6 @@ mod tests {
         let store = LogStore::open(dir.path().to_owned(), &Disk::default()).unwrap();
         store.repair(0).unwrap();
         assert_eq!(read_all(&store, 0).batches, [batch(1)]);
-    }
-
-    #[test]
-    fn every_prefix_of_the_last_record_is_torn_but_not_damaged() {
-        let second = record(2);
-        for length in 1..second.len() {
-            let ends = vec![record(1).len() as u64];
-            let expected = Records { batches: vec![batch(1)], ends, is_torn: true, is_damaged: false };
-            assert_eq!(decode_records(&[&record(1), &second[..length]].concat()), expected, "{length} bytes");
-        }
-    }
-
-    #[test]
-    fn every_changed_byte_before_the_last_record_is_damage() {
-        for position in 0..record(1).len() {
-            let mut bytes = [record(1), record(2)].concat();
-            bytes[position] ^= 1;
-            let ends = vec![bytes.len() as u64];
-            let expected = Records { batches: vec![batch(2)], ends, is_torn: false, is_damaged: true };
-            assert_eq!(decode_records(&bytes), expected, "byte {position}");
-        }
     }
 
     #[test]

@@ -12,7 +12,8 @@ use std::path::{Path, PathBuf};
 use overlay_host::files::WritableFile;
 use parking_lot::Mutex;
 
-use super::{HEADER_BYTES, copy_dir, first_payload, list, segment_path, write_header};
+use super::segment::{HEADER_BYTES, first_payload, write_header};
+use super::{copy_dir, list, segment_path};
 use crate::Error;
 use crate::disk::{Disk, FileChange};
 use crate::locked_dir::sync_dir;

@@ -5,12 +5,11 @@ use overlay_core::plural::{agree, plural};
 use overlay_core::{Date, DateRange, NodeId, Team};
 use overlay_membership::unassigned_days::UnassignedDaySet;
 use overlay_node::{DataSource, LocalDates};
-use overlay_output::table::{format_bytes, format_count};
+use overlay_output::table::{abbreviate, format_bytes, format_count};
 use overlay_storage::{Error, PartitionDir};
 use rayon::prelude::*;
 
 use super::finding::Finding;
-use super::missing_partitions::abbreviate;
 use super::unassigned_days::date_range_hint;
 use crate::cli::target::{ingest_command, repair_command};
 

@@ -13,10 +13,11 @@ use overlay_host::files::{DiskSpace, disk_space};
 use overlay_host::os::{FORBIDDEN_PORT_HINT, unix_time};
 use overlay_host::shell;
 use overlay_node::acme::AcmeStore;
+use overlay_node::certificates::date_warning;
 use overlay_output::table::format_bytes;
 use overlay_runtime::key_file::{self, KeyError};
 use overlay_runtime::{log, state_dir};
-use overlay_transport::tls::NodeTls;
+use overlay_transport::tls::verify_directory;
 
 use super::finding::Finding;
 use super::probe::{Probe, ProbeOutcome, conflicting_address};
@@ -59,7 +60,8 @@ pub fn check_configuration(global_args: &GlobalArgs, target: &Target, local_ids:
     });
     findings.extend(check_cluster_key(config, local_nodes.iter().any(|process| process.id == config.leader().id)));
     findings.extend(local_nodes.first().filter(|_| config.uses_tls()).map(|process| {
-        match NodeTls::open(&config.tls_dir(), &process.host).map(|tls| tls.renewal_warning()) {
+        let dir = config.tls_dir();
+        match verify_directory(&dir, &process.host).map(|validity| date_warning(&dir, validity, unix_time())) {
             Ok(Some(warning)) => Finding::warning(
                 warning,
                 "renew it; `overlay cluster tls init` renews the certificates that it created",

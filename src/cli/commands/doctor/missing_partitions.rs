@@ -2,13 +2,12 @@
 //! replica.
 
 use std::collections::BTreeSet;
-use std::fmt::Display;
 
 use overlay_config::Config;
 use overlay_core::NodeId;
 use overlay_core::api::status::PartitionStatus;
 use overlay_core::plural::{agree, plural};
-use overlay_output::table::format_count;
+use overlay_output::table::{abbreviate, format_count};
 use overlay_runtime::log;
 
 use super::finding::Finding;
@@ -92,23 +91,4 @@ pub fn check(config: &Config, probes: &[Probe], config_flag: &str) -> Vec<Findin
 /// Returns whether a file of the partition is corrupt, and any node that still serves it has it only in memory.
 fn has_only_corrupt_files(partition: &PartitionStatus) -> bool {
     !partition.quarantined.is_empty() && partition.replica_nodes.iter().all(|node| partition.quarantined.contains(node))
-}
-
-/// Formats the first few items, followed by the number omitted.
-pub fn abbreviate<T: Display>(items: &[T]) -> String {
-    const SHOWN_MAX: usize = 6;
-    let omitted_count = items.len().saturating_sub(SHOWN_MAX);
-    let shown = items.iter().take(SHOWN_MAX).map(T::to_string).collect::<Vec<_>>().join(" ");
-    if omitted_count == 0 { shown } else { format!("{shown} and {omitted_count} more") }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn long_lists_are_shortened() {
-        assert_eq!(abbreviate(&["a", "b"]), "a b");
-        assert_eq!(abbreviate(&["a"; 9]), "a a a a a a and 3 more");
-    }
 }

@@ -16,7 +16,7 @@ mod finding;
 mod host_sharing;
 mod links;
 mod local_host;
-pub(super) mod missing_partitions;
+mod missing_partitions;
 mod node_storage;
 mod nodes;
 mod probe;

@@ -19,11 +19,12 @@ use overlay_transport::services::TableWrite;
 use super::classify::check_teams;
 use super::deferral::{self, partition_times, to_seconds};
 use super::invalid_rows;
-use super::key_index::{contains, overlap};
+use super::key_index::{ALL_TIMES, contains, overlap};
 use super::returned_rows::upsert_into_stored;
 use super::tail::{Segment, arrival_ms};
 use super::widening::WiderColumns;
 use crate::write::adoption::Target;
+use crate::write::maintenance::lost_partitions::replace_by_gaps;
 use crate::write::plan::upsert::{self, Keys};
 use crate::write::queues::{changed_meanwhile, check_no_other_log};
 use crate::write::transaction::{Change, Plan, Transaction};
@@ -126,6 +127,7 @@ async fn begin_widening<'a>(
         definition.columns[*index] = column.clone();
     }
     let schema = TableSchema::new(definition).map_err(|error| Failure::new(Reason::InvalidRows, error.to_string()))?;
+    replace_by_gaps(writer, name, &[ALL_TIMES]).await?;
     let transaction = begin(writer, live_change(writer, name, Target::NotConfigured)?).await?;
     check_no_other_log(transaction.catalog(), name, None)?;
     if transaction.catalog().current_version(name).is_none_or(|version| version.schema != *base) {
@@ -186,7 +188,12 @@ pub async fn flush(writer: Arc<TableWriter>, flush: Flush) -> Result<(), Failure
         let Bounds { min, max } = updates.times;
         updated_s.push(Bounds { min: to_seconds(&schema, min), max: to_seconds(&schema, max) });
     }
-    let deferred_s = deferral::times_to_defer(writer, &table, &schema, &updated_s).await;
+    replace_by_gaps(writer, &table, &updated_s).await?;
+    let mut deferred_s = deferral::times_to_defer(writer, &table, &schema, &updated_s).await;
+    // After a restart, the damage may have been found during that wait.
+    if deferred_s.is_some() && replace_by_gaps(writer, &table, &updated_s).await? {
+        deferred_s = deferral::times_to_defer(writer, &table, &schema, &updated_s).await;
+    }
     let mut has_deferred = false;
     for (start, updates) in updates {
         let mut rows = updates.rows.clone();
@@ -204,6 +211,7 @@ pub async fn flush(writer: Arc<TableWriter>, flush: Flush) -> Result<(), Failure
         let Some(closed) = &mut closed else { return Err(writer.node.fail(Reason::ReplicaUnavailable, message)) };
         tracing::warn!("{message}; it has a gap until that returns");
         // A log that lacks records must be added as a whole.
+        closed.lost_s = None;
         if !closed.is_gap {
             *closed = ClosedLog { deferred_s, ..ClosedLog::unread(&log) };
         }

@@ -58,7 +58,7 @@ pub async fn times_to_defer(
         let is_expected = unavailable.iter().any(may_be_loading) && tokio::time::Instant::now() < deadline;
         if !is_expected || !matches!(tokio::time::timeout_at(deadline, changes.changed()).await, Ok(Ok(()))) {
             let times = unavailable.iter().map(|partition| partition_times(schema, partition));
-            return times.reduce(|a, b| Bounds { min: a.min.min(b.min), max: a.max.max(b.max) });
+            return times.reduce(Bounds::hull);
         }
     }
 }

@@ -9,26 +9,30 @@
 //! - `precision` rounds the times of points to microseconds.
 //! - `targets` finds the column of each tag and field, and `widening` the types that their values need.
 //! - `key_index` recognises the keys that a table does not have yet, and `lookup` finds the rows with the others.
-//! - `tail` holds the logged rows in memory, and adds them to the snapshots of queries.
+//! - `tail` holds the logged rows in memory, and adds them to the snapshots of queries. `tiers` merges its runs.
 //! - `patches` gives queries copies of the partitions whose rows the tail has updated.
 //! - `returned_rows` merges the rows of a copy that was unreachable when its log was closed.
 //! - `commits` makes the changes of the catalog, and `deferral` sets aside the updates that it cannot flush.
+//! - `gaps` shows missing logs to queries, and `damage` repairs and reports damaged files.
 //!
 //! Invariant: every key of a table is in one partition or in one run of its tail, so queries never merge rows.
 
 mod classify;
 mod commits;
+mod damage;
 mod deferral;
+pub(crate) mod gaps;
 mod key_index;
 pub(crate) mod lookup;
 mod patches;
 mod points;
 mod precision;
 mod returned_rows;
-mod screening;
+pub(crate) mod screening;
 mod table_task;
 pub(crate) mod tail;
-mod targets;
+pub(crate) mod targets;
+mod tiers;
 mod widening;
 
 use std::convert::Infallible;
@@ -362,6 +366,7 @@ impl LiveTables {
             biased;
             never = serve => never,
             never = maintain => never,
+            never = damage::watch(&self.loader, &self.tails) => never,
             never = self.writer.logs.run_checkpoints() => never,
         }
     }

@@ -15,30 +15,28 @@ use std::time::Duration;
 use arrow::array::RecordBatch;
 use arrow::error::ArrowError;
 use overlay_cluster::routing::TableId;
-use overlay_cluster::tables::{TableLog, describe_gap};
-use overlay_core::api::response::MissingPartition;
+use overlay_cluster::tables::{ClosedLog, TableLog};
+use overlay_core::api::response::{LOST_CODE, MissingPartition};
 use overlay_core::api::status::LOG_GAP_DATE;
 use overlay_core::ids::join_ids;
 use overlay_core::pinned_table::{PinnedPartition, PinnedTable};
+use overlay_core::stats::Bounds;
 use overlay_core::{Date, PartitionId, TableSchema, Team};
 use overlay_engine::storage::store::{MemoryPartition, Store};
 use overlay_membership::Membership;
 use overlay_membership::catalog_snapshot::CatalogSnapshot;
 use overlay_storage::log::Changes;
-use overlay_storage::rows::{sort_rows, time_ranges};
+use overlay_storage::rows::time_ranges;
 use overlay_storage::{Partition, ZONE_ROWS, batch_stats};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_128;
 
+use super::gaps::{self, log_partition};
 use super::lookup::{PartitionLoader, SortedRows};
 use super::patches::{Patch, PatchCache, PatchError, TableUpdates, Updates};
+use super::tiers::{MERGED_RUNS, merge_newest, plan_merge};
 
-/// The number of runs of similar size that are merged into one. Each row is sorted once per tier, and each run costs a
-/// query about 10 µs.
-const MERGED_RUNS: usize = 8;
-/// The number of rows from which a run is not merged, because that would delay the next writes.
-const LARGE_RUN_ROWS: usize = 1 << 15;
 /// The number of rows from which the writer encodes a run. Most smaller ones are merged before any query needs them.
 const ENCODED_RUN_ROWS: usize = MERGED_RUNS * MERGED_RUNS;
 /// The partition that stands for the rows that a named version of a table may lack. It has no replica.
@@ -50,7 +48,9 @@ pub struct Tails {
     store: Arc<Store>,
     by_log: Mutex<BTreeMap<u64, Arc<Tail>>>,
     /// The logs that were recovered without an intact copy. Locked after `by_log`.
-    with_gap: Mutex<BTreeSet<u64>>,
+    with_gap: Mutex<BTreeMap<u64, ClosedLog>>,
+    /// The tables that have [lost](PinnedTable::lost) rows, each with its lost partitions other than gaps.
+    lost: Mutex<BTreeMap<String, BTreeSet<PartitionId>>>,
     runs_built: AtomicU64,
 }
 
@@ -86,6 +86,8 @@ pub(super) struct Segment {
     patch_cache: Arc<PatchCache>,
     /// The size of the records.
     pub bytes: usize,
+    /// The Unix times in seconds of the rows that this process has appended.
+    pub times_s: Option<Bounds<i64>>,
     pub created_at: Instant,
     /// See [`Author::arrival_ms`](overlay_cluster::tables::Author::arrival_ms). `None` without rows.
     pub arrival_ms: Option<(u64, u64)>,
@@ -133,7 +135,7 @@ pub struct QuerySnapshot {
     /// The logs whose rows this node lacks. Each is listed as a partition that has no replica.
     missing_logs: BTreeMap<PartitionId, (TableId, TableLog)>,
     /// Those of `missing_logs` that were recovered without an intact copy.
-    gaps: BTreeSet<PartitionId>,
+    gaps: BTreeMap<PartitionId, ClosedLog>,
     /// The Unix times in milliseconds between which the rows of each tail arrived. The first is 0 if it is unknown.
     pub arrivals_ms: BTreeMap<TableId, (u64, u64)>,
     /// Describes each version in `tables` that is older than the time for which the query names it.
@@ -175,6 +177,7 @@ impl Segment {
             updates: BTreeMap::new(),
             patch_cache: Arc::default(),
             bytes: 0,
+            times_s: None,
             created_at: Instant::now(),
             arrival_ms: None,
         }
@@ -221,50 +224,21 @@ pub(super) fn sorted_rows(segments: &[Segment]) -> Vec<Arc<SortedRows>> {
     runs.chain(segments.iter().flat_map(Segment::updates).map(|updates| &updates.rows)).cloned().collect()
 }
 
-/// Returns the first of the `runs` that are merged with `rows`, and the number of rows in the result.
-fn plan_merge<R>(runs: &[R], rows_of: fn(&R) -> &Arc<SortedRows>, rows: &RecordBatch) -> (usize, usize) {
-    if rows.num_rows() == 0 {
-        return (runs.len(), 0);
-    }
-    let mut sizes = Vec::from_iter(runs.iter().map(|run| rows_of(run).rows.num_rows()).chain([rows.num_rows()]));
-    while let Some(start) = merge_start(&sizes) {
-        let merged = sizes.drain(start..).sum();
-        sizes.push(merged);
-    }
-    (sizes.len() - 1, sizes[sizes.len() - 1])
-}
-
-/// Removes the newest `runs` if they should be merged with sorted `rows`, and returns the rows of the next run.
-fn merge_newest<R>(
-    schema: &TableSchema,
-    runs: &mut Vec<R>,
-    rows_of: fn(&R) -> &Arc<SortedRows>,
-    rows: RecordBatch,
-) -> Result<RecordBatch, ArrowError> {
-    let (first, _) = plan_merge(runs, rows_of, &rows);
-    if first == runs.len() {
-        return Ok(rows);
-    }
-    sort_rows(schema, &Vec::from_iter(runs.drain(first..).map(|run| rows_of(&run).rows.clone()).chain([rows])))
-}
-
 /// Returns the times between which the rows of all `segments` arrived.
 pub(super) fn arrival_ms<'a>(segments: impl Iterator<Item = &'a Segment>) -> Option<(u64, u64)> {
     segments.filter_map(|segment| segment.arrival_ms).reduce(|a, b| (a.0.min(b.0), a.1.max(b.1)))
 }
 
-/// Returns the first of the newest runs that should be merged, given the numbers of rows of all.
-fn merge_start(sizes: &[usize]) -> Option<usize> {
-    let tier = |rows: &usize| rows.ilog(MERGED_RUNS);
-    let newest = sizes.last().filter(|rows| **rows < LARGE_RUN_ROWS)?;
-    // Smaller runs that a larger one has buried would otherwise never be merged.
-    let count = sizes.iter().rev().take_while(|rows| tier(rows) <= tier(newest)).count();
-    (count >= MERGED_RUNS).then(|| sizes.len() - count)
-}
-
 impl Tails {
     pub fn new(membership: Arc<Membership>, store: Arc<Store>) -> Tails {
-        Tails { membership, store, by_log: Mutex::default(), with_gap: Mutex::default(), runs_built: AtomicU64::new(0) }
+        Tails {
+            membership,
+            store,
+            by_log: Mutex::default(),
+            with_gap: Mutex::default(),
+            lost: Mutex::default(),
+            runs_built: AtomicU64::new(0),
+        }
     }
 
     /// Adds changes to a segment. Queries do not see them until it is [published](Self::publish).
@@ -310,8 +284,12 @@ impl Tails {
     }
 
     /// Makes queries report that a log lacks rows, even before the catalog has its gap. Call it before publishing.
-    pub(super) fn mark_gap(&self, log: u64) {
-        self.with_gap.lock().insert(log);
+    pub(super) fn mark_gap(&self, closed: ClosedLog) {
+        self.with_gap.lock().insert(closed.log.id, closed);
+    }
+
+    pub(super) fn set_lost(&self, lost: BTreeMap<String, BTreeSet<PartitionId>>) {
+        *self.lost.lock() = lost;
     }
 
     pub(super) fn remove(&self, log: u64) {
@@ -341,12 +319,14 @@ impl Tails {
         let catalog = self.membership.catalog().snapshot();
         let published = Vec::from_iter(catalog.logs().iter().map(|(_, log)| by_log.get(&log.id).cloned()));
         let mut missing_logs = BTreeMap::new();
-        let mut gaps = BTreeSet::new();
+        let mut gaps = BTreeMap::new();
         let with_gap = self.with_gap.lock();
-        let unclosed = catalog.logs().iter().filter(|(_, log)| with_gap.contains(&log.id));
+        let unclosed = catalog.logs().iter().filter(|(_, log)| with_gap.contains_key(&log.id));
         for (table_id, log) in catalog.gaps().iter().chain(unclosed) {
             missing_logs.insert(log_partition(*table_id, log), (*table_id, log.clone()));
-            gaps.insert(log_partition(*table_id, log));
+            let state = with_gap.get(&log.id).filter(|_| catalog.logs().iter().any(|(_, open)| open.id == log.id));
+            let state = state.cloned().unwrap_or_else(|| gaps::state(&catalog, *table_id, log));
+            gaps.insert(log_partition(*table_id, log), state);
         }
         drop(with_gap);
         drop(by_log);
@@ -357,6 +337,7 @@ impl Tails {
         let mut updated_tables = Vec::new();
         for ((table_id, log), tail) in catalog.logs().iter().zip(published) {
             let Some(tail) = tail else {
+                gaps.remove(&log_partition(*table_id, log));
                 missing_logs.insert(log_partition(*table_id, log), (*table_id, log.clone()));
                 continue;
             };
@@ -380,10 +361,6 @@ impl Tails {
                 tails.push((*table_id, pinned));
             }
         }
-        for (&id, (table_id, _)) in &missing_logs {
-            let partitions = Arc::make_mut(&mut Arc::make_mut(&mut tables)[table_id.0 as usize].partitions);
-            partitions.insert(partitions.partition_point(|other| other.id < id), PinnedPartition { id, stats: None });
-        }
         let mut patches = BTreeMap::new();
         for updates in updated_tables {
             let table = &mut Arc::make_mut(&mut tables)[updates.table_id.0 as usize];
@@ -395,6 +372,7 @@ impl Tails {
             }
             partitions.sort_by_key(|pinned| pinned.id);
         }
+        gaps::add_to_tables(&mut tables, &missing_logs, &gaps, &self.lost.lock());
         QuerySnapshot { catalog, tables, tails, patches, missing_logs, gaps, arrivals_ms, stale_reasons: Vec::new() }
     }
 
@@ -402,11 +380,6 @@ impl Tails {
     pub fn serve(&self, snapshot: &QuerySnapshot) {
         self.store.lend(snapshot.patches.values().filter_map(|patch| patch.copy.as_ref()));
     }
-}
-
-/// Returns the id under which a missing log is listed. The sides of a conflict may share a log.
-pub(crate) fn log_partition(table_id: TableId, log: &TableLog) -> PartitionId {
-    PartitionId { date: Date::NONE, digest: u128::from(table_id.0) << 64 | u128::from(log.id) }
 }
 
 fn with_digest(version: u128, digest: u128) -> u128 {
@@ -478,7 +451,12 @@ impl QuerySnapshot {
     /// Returns the number of rows in each current table, with its tail.
     pub fn table_rows(&self) -> BTreeMap<String, u64> {
         let current = self.tables.iter().filter(|table| table.is_current_table());
-        current.map(|table| (table.name.to_string(), table.rows())).collect()
+        let mut rows = BTreeMap::new();
+        for table in current {
+            let stored = table.partitions.iter().filter(|partition| !self.gaps.contains_key(&partition.id));
+            rows.insert(table.name.to_string(), stored.filter_map(PinnedPartition::rows).sum());
+        }
+        rows
     }
 
     /// Returns the number of rows whose keys are not yet in a partition.
@@ -542,15 +520,19 @@ impl QuerySnapshot {
         }
         let (id, (table_id, log)) = partitions.iter().find_map(|id| self.missing_logs.get_key_value(id))?;
         let table = self.catalog.table_name(*table_id);
-        if self.gaps.contains(id) {
-            return Some(describe_gap(table, &log.nodes));
+        if let Some(gap) = self.gaps.get(id) {
+            return Some(gap.describe(table));
         }
         Some(format!("the latest rows of table {table:?} are in a log on {}", join_ids(&log.nodes, ", ")))
     }
 
-    /// Describes a gap in a result as a missing log, if it is one.
+    /// Describes a gap in a result as lost rows or as a missing log, if it is either.
     pub fn explain_gap(&self, gap: &mut MissingPartition) {
-        if let Some(message) = gap.partition.parse().ok().and_then(|id| self.missing_log(&[id])) {
+        let Ok(id) = gap.partition.parse() else { return };
+        if self.tables.iter().any(|table| table.lost.contains(&id)) {
+            gap.code = LOST_CODE.to_owned();
+        }
+        if let Some(message) = self.missing_log(&[id]) {
             gap.date = LOG_GAP_DATE.to_owned();
             gap.message = message;
         }
@@ -571,24 +553,5 @@ mod tests {
         assert_eq!(tail.pin(&flushed, 2, &store).first_segment, 2);
         let imported = Arc::new(vec![PinnedPartition { id: VERSION_GAP, stats: None }]);
         assert_eq!(tail.pin(&imported, 2, &store).partitions.len(), 1);
-    }
-
-    #[test]
-    fn number_of_small_runs_is_bounded() {
-        for seed in 0..50 {
-            let mut rng = fastrand::Rng::with_seed(seed);
-            let mut sizes = Vec::new();
-            let mut total = 0;
-            while total < 1 << 20 {
-                let bits = rng.u32(..=seed as u32 % 14);
-                sizes.push(rng.usize(1..=1 << bits));
-                total += sizes[sizes.len() - 1];
-                while let Some(start) = merge_start(&sizes) {
-                    let merged = sizes.drain(start..).sum();
-                    sizes.push(merged);
-                }
-                assert!(sizes.len() <= 100, "seed {seed}: {sizes:?}");
-            }
-        }
     }
 }

@@ -8,7 +8,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use overlay_cluster::tables::compaction::DueJobs;
+use overlay_cluster::tables::compaction::{DueJobs, output_count};
 use overlay_cluster::tables::{CompactionJob, TableCatalog, TablePartition};
 use overlay_core::PartitionId;
 use overlay_core::api::failure::Failure;
@@ -50,6 +50,7 @@ pub async fn compact_tables(writer: Arc<TableWriter>) -> Infallible {
         let previous = std::mem::take(&mut start_times);
         let first_start = Instant::now() + QUIET_PERIOD;
         for job in due.jobs() {
+            let Some(job) = &without_lost_inputs(&writer, job) else { continue };
             let inputs: Vec<PartitionId> = job.inputs.iter().map(|input| input.metadata.id).collect();
             let mut start = previous.get(&inputs).copied().unwrap_or(first_start);
             if start <= Instant::now()
@@ -62,6 +63,13 @@ pub async fn compact_tables(writer: Arc<TableWriter>) -> Infallible {
             start_times.insert(inputs, start);
         }
     }
+}
+
+/// Returns a job without its lost inputs, unless the others would not become fewer partitions.
+fn without_lost_inputs(writer: &TableWriter, job: &CompactionJob) -> Option<CompactionJob> {
+    let mut rest = job.clone();
+    rest.inputs.retain(|input| !writer.is_lost(&input.metadata.id));
+    (rest.inputs.len() == job.inputs.len() || rest.inputs.len() > output_count(&rest.inputs)).then_some(rest)
 }
 
 /// Remembers the catalog if no other side of a split can contradict it, and returns whether that is so.

@@ -74,6 +74,9 @@ pub async fn expire_histories(writer: Arc<TableWriter>) -> Infallible {
         if !membership.catalog().is_final() {
             continue;
         }
+        if !writer.devices.clocks().is_trusted() {
+            continue;
+        }
         let Some(excess) = trusted_ms.map(Excess::ExpiredAt) else { continue };
         for (name, _) in catalog.iter() {
             if droppable_changes(&writer, &catalog, name, excess) == 0 {

@@ -1,12 +1,15 @@
-//! The changes that the Leader makes by itself. Each module has one task, which runs until the node stops.
+//! The changes that the Leader makes by itself.
 //!
 //! - `compaction` combines small partitions, and cuts large time ranges by series.
 //! - `history` drops the changes that are too old to be kept, by the time that `history_clock` trusts.
 //! - `retention` drops the rows that have expired.
 //! - `reconciler` ends the conflicts that need no decision.
+//! - `lost_partitions` replaces damaged partitions by gaps, and `earlier_statuses` keeps such a loss from publishing a site.
 
 pub(crate) mod compaction;
+pub(crate) mod earlier_statuses;
 pub(crate) mod history;
 mod history_clock;
+pub(crate) mod lost_partitions;
 pub(crate) mod reconciler;
 pub(crate) mod retention;

@@ -10,9 +10,11 @@ use std::time::Duration;
 
 use overlay_cluster::tables::{ExpiryStep, TableEntry};
 use overlay_core::api::failure::Failure;
+use overlay_core::stats::Bounds;
 use overlay_runtime::periodic;
 use tokio::time::Instant;
 
+use super::lost_partitions::replace_by_gaps;
 use crate::write::adoption::Target;
 use crate::write::plan::expiry::{Pass, plan_pass};
 use crate::write::transaction::{Change, Plan, Transaction};
@@ -31,13 +33,14 @@ struct Round {
     failed_tables: BTreeSet<String>,
 }
 
-/// Drops expired rows whenever this node leads, until it stops.
+/// Drops expired rows whenever this node leads, until it stops. Each check first reviews the clocks of the devices.
 pub async fn apply_retention(writer: Arc<TableWriter>) -> Infallible {
     let mut checks = periodic(CHECK_INTERVAL);
     loop {
         let mut round = Round { started: Instant::now(), clock_offset_ms: None, failed_tables: BTreeSet::new() };
         while round.started.elapsed() < ROUND_INTERVAL {
             checks.tick().await;
+            writer.devices.check();
             check_tables(&writer, &mut round).await;
         }
     }
@@ -53,7 +56,7 @@ async fn check_tables(writer: &TableWriter, round: &mut Round) {
         };
         // Every node measures this, because any may become the Leader.
         let elapsed = writer.expiry_clock.time_since_pass(name, entry);
-        if !membership.is_leader() || round.failed_tables.contains(name) {
+        if !membership.is_leader() || round.failed_tables.contains(name) || !writer.devices.clocks().is_trusted() {
             continue;
         }
         if round.clock_offset_ms.is_none() {
@@ -85,8 +88,11 @@ async fn expire(writer: &TableWriter, name: &str) -> Result<(), Failure> {
     match entry.expiry_step(unix_ms, writer.expiry_clock.time_since_pass(name, entry)) {
         None => Ok(()),
         Some(ExpiryStep::Pass) => {
+            let expired = Bounds { min: i64::MIN, max: retention.limit_s(unix_ms) - 1 };
             let Pass { plan, failure } = plan_pass(&transaction, *retention, unix_ms).await?;
             transaction.commit(plan).await?;
+            // A lost partition cannot be trimmed, and would make every pass fail.
+            replace_by_gaps(writer, name, &[expired]).await?;
             failure.map_or(Ok(()), Err)
         }
         Some(ExpiryStep::Pause) => {

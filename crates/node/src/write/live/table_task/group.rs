@@ -20,12 +20,14 @@ use crate::write::fence::Fence;
 use crate::write::live::classify::{Access, Classifier, Decision, SERIES_MAX, upsert_fields};
 use crate::write::live::commits;
 use crate::write::live::deferral::partition_times;
+use crate::write::live::gaps;
 use crate::write::live::key_index::{KeyIndex, time_bounds};
 use crate::write::live::lookup::WantedKeys;
 use crate::write::live::points::is_keyed_by_time;
 use crate::write::live::tail::{Segment, sorted_rows};
 use crate::write::live::widening::widen_rows;
 use crate::write::live::{CELLS_MAX, cell_count, check_last_change, invalid_rows};
+use crate::write::maintenance::lost_partitions::replace_by_gaps;
 use crate::write::privacy::statuses::{StatusColumns, Statuses, private_edits};
 use crate::write::queues::{QueuedWrite, Request, RowWrite, changed_meanwhile};
 use crate::write::transaction::add_site_edits;
@@ -339,6 +341,9 @@ impl TableTask {
                 }
                 Err(failure) => {
                     let times = partition_times(&stored_schema, partition);
+                    if replace_by_gaps(writer, &self.queue.table, &[times]).await? {
+                        return Err(changed_meanwhile(&self.queue.table));
+                    }
                     for decision in &mut decisions {
                         decision.fail_within(&schema, times, &failure).map_err(invalid_rows)?;
                     }
@@ -375,6 +380,9 @@ impl TableTask {
             return Err(changed_meanwhile(&self.queue.table));
         };
         let mut segment = log.current_segment().cloned().unwrap_or_else(|| Segment::new(number));
+        let label = gaps::label(&log.schema, &changes, segment.times_s);
+        let record = label.prepend_to(&record, segment.bytes);
+        segment.times_s = Some(label.segment_s);
         segment.bytes += record.len();
         let cells = segment.cells_to_add(&changes);
         let schema = log.schema.clone();

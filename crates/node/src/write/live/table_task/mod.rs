@@ -35,8 +35,8 @@ use crate::write::privacy::statuses::StatusRow;
 use crate::write::queues::{Queue, QueuedWrite, Request, check_no_other_log};
 use crate::write::writer::TableWriter;
 
-/// A segment is flushed at this age, and an empty log is closed after this long without a write.
-const FLUSH_AGE: Duration = Duration::from_secs(600);
+/// A log is flushed and closed after this long without a write.
+const IDLE_TIME_MAX: Duration = Duration::from_secs(600);
 /// The interval at which an idle log is checked, in case a brief change of the cluster was not signalled.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 const OPERATION: &str = "rows are written";
@@ -216,7 +216,7 @@ impl TableTask {
         }
         self.read_closed_logs().await;
         let Some(log) = &self.log else { return };
-        let is_idle = log.last_write_at.elapsed() >= FLUSH_AGE;
+        let is_idle = log.last_write_at.elapsed() >= IDLE_TIME_MAX;
         if is_idle || !self.writer.node.membership.placement().suits_log(&log.entry.nodes) {
             self.stop_appending();
         }
@@ -236,8 +236,9 @@ impl TableTask {
         if has_other_logs || needs_flush || !self.background_flush.is_empty() {
             return None;
         }
-        let since = log.segments.first().map_or(log.last_write_at, |segment| segment.created_at);
-        Some(FLUSH_AGE.saturating_sub(since.elapsed()).clamp(CHECK_INTERVAL, IDLE_CHECK_INTERVAL))
+        let until_close = IDLE_TIME_MAX.saturating_sub(log.last_write_at.elapsed());
+        let until_flush = log.segments.first().map_or(Duration::MAX, Segment::time_until_flush);
+        Some(until_close.min(until_flush).clamp(CHECK_INTERVAL, IDLE_CHECK_INTERVAL))
     }
 
     fn stop_appending(&mut self) {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arrow::array::RecordBatch;
-use overlay_cluster::tables::{ClosedLog, TableLog, describe_gap};
+use overlay_cluster::tables::{ClosedLog, EARLIEST_LOST_S, TableLog};
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::{NodeId, TableSchema};
@@ -18,6 +18,7 @@ use crate::write::live::CHECK_INTERVAL;
 use crate::write::live::commits;
 use crate::write::live::deferral::unavailable_partitions;
 use crate::write::live::tail::Segment;
+use crate::write::maintenance::lost_partitions::replace_by_gaps;
 use crate::write::writer::JobSize;
 
 /// A failed recovery is repeated after ten times its duration, but at most after this long.
@@ -45,7 +46,7 @@ impl TableTask {
                 self.next_recovery_at = Instant::now() + RECOVERY_DELAY_MAX.min(10 * started.elapsed());
             })?;
             if closed.is_gap {
-                self.tails.mark_gap(log.id);
+                self.tails.mark_gap(closed.clone());
             }
             self.tails.publish(log.id, segments.clone());
             if is_conflict || self.log.is_some() {
@@ -96,7 +97,7 @@ impl TableTask {
         }
         tracing::info!(table = name, rows = segments.iter().map(Segment::rows).sum::<usize>(), "recovered the log");
         if closed.is_gap {
-            tracing::warn!("{}", describe_gap(name, &log.nodes));
+            tracing::warn!("{}", closed.describe(name));
             self.damaged_copies.extend(content.nodes.into_iter().map(|node| (log.id, node)));
         }
         Ok((segments, closed))
@@ -119,7 +120,8 @@ impl TableTask {
             if log.nodes.is_empty() || Instant::now() < self.next_reading_at || membership.check_majority().is_err() {
                 continue;
             }
-            if !unavailable_partitions(&writer, &self.queue.table, closed.deferred_s.as_slice()).is_empty() {
+            let unavailable = unavailable_partitions(&writer, &self.queue.table, closed.deferred_s.as_slice());
+            if unavailable.iter().any(|partition| !writer.is_lost(&partition.metadata.id)) {
                 continue;
             }
             if let Err(error) = self.read_closed_log(closed, &log).await {
@@ -136,7 +138,16 @@ impl TableTask {
     async fn read_closed_log(&mut self, closed: &ClosedLog, log: &TableLog) -> Result<(), Failure> {
         let name = self.queue.table.clone();
         let content = self.writer.logs.read(&name, log).await;
-        let next = closed.after_reading(&content.nodes, content.end);
+        let mut next = closed.after_reading(&content.nodes, content.end);
+        let was_read = closed.lost_s.is_some_and(|times| times.min > EARLIEST_LOST_S);
+        if next.is_gap && was_read && closed.log.nodes.len() == 1 && closed.lost_s == content.lost_s {
+            // The only copy is as it was when its intact records were added.
+            self.damaged_copies.extend(log.nodes.iter().map(|node| (log.id, node.clone())));
+            return Ok(());
+        }
+        if next.is_gap && closed.deferred_s.is_none() {
+            next.lost_s = next.lost_s.or(content.lost_s);
+        }
         let is_longer = content.last_position().is_some_and(|last| last > closed.end());
         let records = closed.needed_records(content.records);
         if is_longer && records.is_empty() {
@@ -144,6 +155,7 @@ impl TableTask {
         }
         let rows: usize = records.iter().map(RecordBatch::num_rows).sum();
         if !records.is_empty() {
+            replace_by_gaps(&self.writer, &name, closed.deferred_s.or(next.lost_s).as_slice()).await?;
             // The tail may have the same keys, and the index will lack the others.
             self.flush_all().await?;
             self.index = None;
