@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{StreamExt, TryFutureExt, TryStreamExt, stream};
-use overlay_cluster::tables::{ChangeId, TableEntry, describe_gap};
+use overlay_cluster::tables::{ChangeId, TableEntry};
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::memory;
@@ -97,12 +97,24 @@ impl Client {
 
     /// Like [`Client::list_tables`], but includes the histories, and the removed tables that have one.
     pub async fn list_histories(&self) -> Result<(Vec<(String, TableEntry)>, Option<String>), Failure> {
-        self.list_with_gaps(true).await
+        let (entries, stale) = self.list_with_gaps(true).await?;
+        let mut listed = Vec::new();
+        for sides in entries.chunk_by(|a, b| a.0 == b.0) {
+            if sides.iter().any(|(_, entry)| entry.version.is_some() || !entry.history.changes.is_empty()) {
+                listed.extend_from_slice(sides);
+            }
+        }
+        Ok((listed, stale))
+    }
+
+    /// Lists the tables with their histories, and all removed ones. Flushes no log, and may be stale.
+    pub async fn list_with_tombstones(&self) -> Result<Vec<(String, TableEntry)>, Failure> {
+        self.call_leader(|node| node.tables().list_with(false, true)).await
     }
 
     async fn list_with_gaps(&self, with_history: bool) -> Result<(Vec<(String, TableEntry)>, Option<String>), Failure> {
         let (entries, stale) = self.list(with_history).await?;
-        let gap = entries.iter().find_map(|(name, entry)| Some(describe_gap(name, &entry.gaps().next()?.nodes)));
+        let gap = entries.iter().find_map(|(name, entry)| Some(entry.first_gap()?.describe(name)));
         Ok((entries, stale.or(gap)))
     }
 

@@ -4,6 +4,7 @@
 //! can be interrupted before its outcome is stored, so every task must be safe to repeat.
 
 use std::fmt;
+use std::num::NonZeroUsize;
 use std::str::FromStr;
 use std::time::Duration;
 
@@ -11,6 +12,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::tables::objects::{JOB_PREFIX, Object};
 
+/// The name of the job that makes backups. A cluster has at most one.
+pub const BACKUP_JOB: &str = "backup";
 /// The pause after a first failure. It doubles after each, up to the job's interval.
 const RETRY_PAUSE_MIN: Duration = Duration::from_secs(15);
 /// The longest pause that a server can demand.
@@ -48,6 +51,24 @@ pub enum Task {
     Poll { endpoint: Endpoint, device: String },
     /// Calibrates the sensors of a network by its monitors. If `monitors` is empty, it uses all but the excluded ones.
     Calibrate { table: String, parameter: String, monitors: Vec<String>, excluded_monitors: Vec<String> },
+    /// Adds a snapshot to a backup, verifies it, and deletes old ones.
+    Backup(BackupTask),
+}
+
+/// The settings of the scheduled backup.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupTask {
+    /// An absolute path on the Leader's machine, or an `s3://` URL.
+    pub location: String,
+    /// The number of snapshots to keep.
+    pub keep: NonZeroUsize,
+}
+
+impl BackupTask {
+    /// Returns the job that repeats this task.
+    pub fn every(self, interval_s: u32) -> JobSpec {
+        JobSpec { name: BACKUP_JOB.to_owned(), interval_s, task: Task::Backup(self) }
+    }
 }
 
 impl Task {
@@ -55,7 +76,7 @@ impl Task {
     pub fn endpoint(&self) -> Option<&Endpoint> {
         match self {
             Task::Import { endpoint, .. } | Task::Poll { endpoint, .. } => Some(endpoint),
-            Task::Calibrate { .. } => None,
+            Task::Calibrate { .. } | Task::Backup(_) => None,
         }
     }
 }
@@ -66,6 +87,7 @@ impl fmt::Display for Task {
             Task::Import { feed, table, .. } => write!(f, "import {} into {table}", feed.title()),
             Task::Poll { device, .. } => write!(f, "poll the device {device}"),
             Task::Calibrate { table, .. } => write!(f, "calibrate {table}"),
+            Task::Backup(_) => f.write_str("back up all tables"),
         }
     }
 }
@@ -162,9 +184,17 @@ pub struct Progress {
     pub failures: u32,
     /// The result or the error of the last run, in one line.
     pub message: String,
+    /// Whether the last run has added a snapshot that lacks rows.
+    #[serde(default)]
+    pub is_partial: bool,
 }
 
 impl Job {
+    /// Returns whether this is the scheduled backup.
+    pub fn is_backup(&self) -> bool {
+        matches!(self.spec.task, Task::Backup(_))
+    }
+
     /// Returns whether the job should run. It also does if the clock has been set back by more than its pause.
     pub fn is_due(&self, unix_ms: u64) -> bool {
         let Some(ran_at) = self.progress.ran_at else { return true };

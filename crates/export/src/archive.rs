@@ -4,88 +4,38 @@
 //! partitions/ID.parquet      a partition's file, unchanged
 //! partitions/ID.json         its manifest, with the file's digest and a checksum of its own
 //! snapshots/00000001.json    the tables and their partitions, with a checksum
+//! lock                       empty; locked while a backup writes to a directory
 //! ```
 //!
 //! Invariant: each file is durable before the file that refers to it is written, and is deleted after it.
 //! Snapshots are never overwritten.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::{self, Display};
+use std::collections::BTreeSet;
+use std::fmt::Display;
+use std::io::ErrorKind;
 use std::num::NonZeroUsize;
 use std::path::Path;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::TryStreamExt;
 use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt, PutMode};
-use overlay_cluster::tables::objects::Object;
-use overlay_cluster::tables::{Retention, Stamp, TableEntry, TablePartition};
-use overlay_cluster::tokens::AccessToken;
-use overlay_core::network::Network;
-use overlay_core::{PartitionId, TableSchema, Team, supporting};
-use overlay_host::files::{WritableFile, sync_dir};
+use overlay_core::PartitionId;
+use overlay_host::files::{FileLock, sync_dir};
 use overlay_storage::{Error, PartitionReplica, ReplicaManifest};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::ExportError;
-use crate::store::{access_error, open_store};
+use crate::snapshot::{Omission, Snapshot};
+use crate::store::{access_error, check_mounted, is_s3, is_same_disk, open_store, put, store_error};
 
 /// The version of the snapshots that this build writes; see `docs/reference/disk_formats.md#changing-a-format`.
 const FORMAT: u32 = 2;
-
-/// The current version of every table in one state of the catalog.
-#[derive(Default, Serialize, Deserialize)]
-pub struct Snapshot {
-    pub tables: Vec<Table>,
-    pub omissions: Vec<Omission>,
-    /// The access tokens, which have only the hashes of their secrets. `None` unless an administrator made the backup.
-    #[serde(default)]
-    pub tokens: Option<Vec<AccessToken>>,
-}
-
-/// Data that a snapshot could not include. `Display` describes it.
-#[derive(Serialize, Deserialize)]
-#[serde(untagged)]
-pub enum Omission {
-    /// All or a part of one table.
-    Table { table: String, description: String },
-    /// Data that may belong to any table.
-    General(String),
-}
-
-impl Display for Omission {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (Omission::Table { description, .. } | Omission::General(description)) = self;
-        f.write_str(description)
-    }
-}
-
-/// One version of a table, with the settings of its [`TableEntry`].
-#[derive(Serialize, Deserialize)]
-pub struct Table {
-    pub name: String,
-    pub schema: TableSchema,
-    pub tags: BTreeSet<String>,
-    #[serde(rename = "retention_hours")]
-    pub retention: Option<Retention>,
-    pub sources: BTreeSet<u64>,
-    /// The latest change of the table and the number of its version.
-    pub last_change: (Stamp, u32),
-    /// Sorted by id.
-    pub partitions: Vec<Partition>,
-}
-
-/// The part of a [`TablePartition`] that a restore needs.
-#[derive(Serialize, Deserialize)]
-pub struct Partition {
-    pub id: PartitionId,
-    pub rows: u64,
-    pub csv_bytes: u64,
-    /// The time of the newest row.
-    pub newest_unix_s: Option<i64>,
-    pub team: Option<Team>,
-}
+/// With [`LOCK_PAUSE`], a backup waits a minute for another.
+const LOCK_ATTEMPTS_MAX: u32 = 600;
+const LOCK_PAUSE: Duration = Duration::from_millis(100);
 
 #[derive(Serialize, Deserialize)]
 struct SnapshotFile {
@@ -109,108 +59,6 @@ pub struct Pruned {
     pub bytes: u64,
 }
 
-impl Snapshot {
-    /// Reduces the snapshot to the table `name`, which becomes `new_name`, its table of sites, and the supporting tables
-    /// of its network, which become those of `new_network`. Fails if it has no such table.
-    pub fn select(&mut self, name: &str, new_name: &str, new_network: &str) -> Result<(), ExportError> {
-        let Some(selected) = self.tables.iter().find(|table| table.name == name) else {
-            let names = Vec::from_iter(self.tables.iter().map(|table| table.name.as_str())).join(", ");
-            let error = ExportError::usage(format!("the snapshot has no table {name:?}; its tables are: {names}"));
-            return Err(error.hint("an earlier --snapshot may have it"));
-        };
-        let network = self.network_name(name);
-        let mut new_names = BTreeMap::new();
-        for kind in supporting::KINDS {
-            let old = kind.table_name(&network);
-            if self.tables.iter().all(|table| table.name != old || table.is_supporting()) {
-                new_names.insert(old, kind.table_name(new_network));
-            }
-        }
-        new_names.extend(selected.schema.sites_table().map(|sites| (sites.to_owned(), sites.to_owned())));
-        new_names.insert(name.to_owned(), new_name.to_owned());
-
-        self.tables.retain(|table| new_names.contains_key(&table.name));
-        for table in &mut self.tables {
-            let renamed = &new_names[&table.name];
-            if table.is_supporting() && table.name != *renamed {
-                // No table of another network is a later version of this one.
-                table.last_change.1 = 0;
-            }
-            table.name.clone_from(renamed);
-        }
-        self.omissions.retain_mut(|omission| {
-            let Omission::Table { table, .. } = omission else { return true };
-            let Some(renamed) = new_names.get(table) else { return false };
-            table.clone_from(renamed);
-            true
-        });
-        Ok(())
-    }
-
-    /// Returns the name under which `table` has its supporting tables.
-    pub fn network_name(&self, table: &str) -> String {
-        let mut networks = self.tables.iter().filter_map(Table::object::<Network>);
-        networks.find(|network| network.contains(table)).map_or_else(|| table.to_owned(), |network| network.name)
-    }
-
-    /// Returns the names of the other tables that may make a site of the table `name` private.
-    pub fn status_tables(&self, name: &str) -> Vec<String> {
-        let mut names = vec![supporting::SITE_EDITS.table_name(&self.network_name(name))];
-        let table = self.tables.iter().find(|table| table.name == name);
-        names.extend(table.and_then(|table| table.schema.sites_table()).map(str::to_owned));
-        names
-    }
-
-    /// Returns whether the snapshot lacks all or a part of the table `name`.
-    pub fn omits(&self, name: &str) -> bool {
-        self.omissions.iter().any(|omission| matches!(omission, Omission::Table { table, .. } if table == name))
-    }
-
-    /// Returns the partitions of all tables.
-    pub fn partition_ids(&self) -> BTreeSet<PartitionId> {
-        self.tables.iter().flat_map(|table| &table.partitions).map(|partition| partition.id).collect()
-    }
-}
-
-impl Table {
-    /// Returns the object that this entry stores, if it is of the kind `T`.
-    pub fn object<T: Object>(&self) -> Option<T> {
-        self.name.strip_prefix(T::PREFIX)?;
-        T::deserialize(self.schema.view.as_ref()?.document.as_ref()?).ok()
-    }
-
-    /// Returns whether this has the flags, calibrations or site edits of a network.
-    pub fn is_supporting(&self) -> bool {
-        supporting::is_supporting(&self.name, &self.schema)
-    }
-
-    /// Describes the current version of a table. Returns `None` if it was removed.
-    pub fn new(name: &str, entry: &TableEntry) -> Option<Table> {
-        let version = entry.current()?;
-        let partition = |partition: &TablePartition| Partition {
-            id: partition.metadata.id,
-            rows: partition.rows(),
-            csv_bytes: partition.metadata.csv_bytes,
-            newest_unix_s: partition.newest_unix_s(&version.schema),
-            team: partition.team.clone(),
-        };
-        Some(Table {
-            name: name.to_owned(),
-            schema: version.schema.clone(),
-            tags: entry.tags.clone(),
-            retention: entry.retention,
-            sources: entry.source_digests(),
-            last_change: (entry.stamp.clone(), version.number),
-            partitions: version.partitions.iter().map(partition).collect(),
-        })
-    }
-
-    /// Returns the number of rows.
-    pub fn rows(&self) -> u64 {
-        self.partitions.iter().map(|partition| partition.rows).fold(0, u64::saturating_add)
-    }
-}
-
 /// A backup location.
 pub struct Archive {
     store: Box<dyn ObjectStore>,
@@ -219,21 +67,98 @@ pub struct Archive {
 }
 
 impl Archive {
-    /// Opens a backup, and creates its directory if necessary.
+    /// Opens a backup, and creates its directory if necessary. Fails if that should be on a disk that is not mounted.
     pub fn create(location: &str) -> Result<Archive, ExportError> {
         if location.contains("://") && !is_s3(location) {
             let error = ExportError::usage(format!("invalid backup location {location:?}"));
             return Err(error.hint("give a directory or s3://BUCKET/PREFIX"));
         }
-        Ok(Archive { store: open_store(location)?, location: location.to_owned() })
+        if !exists(location) {
+            check_mounted(location)?;
+            let directory = Path::new(location);
+            let created = std::fs::create_dir_all(directory.join("snapshots")).and_then(|()| sync_dir(directory));
+            created.map_err(|error| store_error(location, &error))?;
+        }
+        Archive::open(location)
+    }
+
+    /// Opens a location that [`Archive::create`] has prepared. The mount point of a missing disk is not one.
+    pub fn reopen(location: &str) -> Result<Archive, ExportError> {
+        if !exists(location) {
+            let error = ExportError::new(format!("the backups in {location} are not there"));
+            return Err(error.hint("connect and mount their disk, or save the schedule again to use a new one"));
+        }
+        Archive::open(location)
     }
 
     /// Opens an existing backup.
     pub fn open(location: &str) -> Result<Archive, ExportError> {
         if is_s3(location) || Path::new(location).is_dir() {
-            Archive::create(location)
+            Ok(Archive { store: open_store(location)?, location: location.to_owned() })
         } else {
             Err(no_backup(location))
+        }
+    }
+
+    /// Returns the directory or URL.
+    pub fn location(&self) -> &str {
+        &self.location
+    }
+
+    /// Returns whether the backup is on the same file system as `path`.
+    pub fn shares_disk_with(&self, path: &Path) -> bool {
+        !is_s3(&self.location) && is_same_disk(Path::new(&self.location), path)
+    }
+
+    /// Waits until no other backup writes to the directory. Returns `None` where there are no locks, as on S3.
+    pub async fn lock(&self) -> Result<Option<FileLock>, ExportError> {
+        if is_s3(&self.location) {
+            return Ok(None);
+        }
+        for _ in 0..LOCK_ATTEMPTS_MAX {
+            let path = self.path("lock");
+            let locked = tokio::task::spawn_blocking(move || FileLock::try_acquire(Path::new(&path))).await;
+            match locked.map_err(ExportError::other)? {
+                Ok(None) => tokio::time::sleep(LOCK_PAUSE).await,
+                Err(error) if error.kind() == ErrorKind::Unsupported => return Ok(None),
+                outcome => return outcome.map_err(|error| store_error(&self.location, &error)),
+            }
+        }
+        Err(ExportError::new(format!("another backup is writing to {}", self.location)).hint("try again later"))
+    }
+
+    /// Returns the size of the files of all partitions.
+    pub async fn partition_bytes(&self) -> Result<u64, ExportError> {
+        Ok(self.list("partitions").await?.iter().map(|file| file.size).sum())
+    }
+
+    /// Returns the latest intact snapshot that has any rows, with its number.
+    pub async fn latest_with_rows(&self) -> Result<Option<(u32, Snapshot)>, ExportError> {
+        for number in self.snapshot_numbers().await?.into_iter().rev() {
+            if let Some(snapshot) = self.read_unless_corrupt(number).await?
+                && snapshot.rows() > 0
+            {
+                return Ok(Some((number, snapshot)));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns whether the file of any snapshot is damaged.
+    pub async fn has_corrupt_snapshot(&self) -> Result<bool, ExportError> {
+        for number in self.snapshot_numbers().await? {
+            if self.read_unless_corrupt(number).await?.is_none() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    async fn read_unless_corrupt(&self, number: u32) -> Result<Option<Snapshot>, ExportError> {
+        match self.read_snapshot(Some(number)).await {
+            Ok((_, snapshot)) => Ok(Some(snapshot)),
+            Err(error) if error.is_corrupt => Ok(None),
+            Err(error) => Err(error),
         }
     }
 
@@ -253,30 +178,53 @@ impl Archive {
         Ok(number)
     }
 
-    /// Deletes all but the latest `count` snapshots, and then the partitions that none of those has. Older snapshots are
-    /// kept back to the latest without omissions, which may be the only one that has some table.
+    /// Deletes all but the latest `count` snapshots, and then the partitions that no remaining one has.
     ///
-    /// No other backup may be writing to the location: its partitions are in no snapshot yet.
+    /// Snapshots that may lack recent writes are counted separately, and corrupt ones not at all. Back to the latest
+    /// complete one, the last snapshot before each omission is kept too, because it may be the only one with those rows.
+    ///
+    /// The caller must hold the [lock](Self::lock), because the partitions of another backup are in no snapshot yet.
     ///
     /// # Errors
-    /// Deletes nothing if a snapshot that is kept cannot be read.
+    /// Deletes nothing if a snapshot that may be needed is inaccessible.
     pub async fn prune(&self, count: NonZeroUsize) -> Result<Pruned, ExportError> {
-        let mut numbers = Vec::from_iter(self.snapshot_numbers().await?);
+        let mut numbers = Vec::new();
         let mut needed = BTreeSet::new();
-        let mut kept = 0;
+        let mut kept_current = 0;
+        let mut kept_stale = 0;
         let mut has_complete = false;
-        while let Some(number) = numbers.pop_if(|_| kept < count.get() || !has_complete) {
-            let (_, snapshot) = self.read_snapshot(Some(number)).await?;
+        // The omitted parts of tables in the oldest snapshot that is kept so far.
+        let mut lacking = Vec::new();
+        for number in self.snapshot_numbers().await?.into_iter().rev() {
+            let has_enough = kept_current >= count.get();
+            if has_enough && has_complete {
+                numbers.push(number);
+                continue;
+            }
+            let Some(snapshot) = self.read_unless_corrupt(number).await? else { continue };
+            let is_stale = snapshot.omissions.iter().any(|omission| matches!(omission, Omission::General(_)));
+            let is_surplus = has_enough || (is_stale && kept_stale >= count.get());
+            if is_surplus && snapshot.has_omissions(&lacking) {
+                numbers.push(number);
+                continue;
+            }
+            if is_stale {
+                kept_stale += 1;
+            } else {
+                kept_current += 1;
+            }
             needed.extend(snapshot.partition_ids());
             has_complete |= snapshot.omissions.is_empty();
-            kept += 1;
+            lacking = snapshot.omissions;
+            lacking.retain(|omission| matches!(omission, Omission::Table { .. }));
         }
         for number in &numbers {
             self.delete(&snapshot_name(*number)).await?;
         }
         if !is_s3(&self.location) {
             let path = self.path("snapshots");
-            sync_dir(Path::new(&path)).map_err(|error| access_error("sync", &path, &error))?;
+            let synced = tokio::task::spawn_blocking(move || sync_dir(Path::new(&path))).await;
+            synced.map_err(ExportError::other)?.map_err(|error| access_error("sync", &self.location, &error))?;
         }
         let mut pruned = Pruned { snapshots: numbers.len(), bytes: 0 };
         for file in self.list("partitions").await? {
@@ -333,6 +281,15 @@ impl Archive {
         self.store.head(&file_name(id).into()).await.is_ok_and(|file| file.size == manifest.entry().file_bytes)
     }
 
+    /// Reads a partition, and returns whether it is intact. [`Archive::has_partition`] no longer finds a corrupt one.
+    pub async fn verify_partition(&self, id: PartitionId) -> Result<bool, ExportError> {
+        let Err(error) = self.read_partition(id).await else { return Ok(true) };
+        if error.is_corrupt && self.has_partition(id).await {
+            self.delete(&manifest_name(id)).await?;
+        }
+        Ok(false)
+    }
+
     /// Writes a partition, replacing any damaged copy.
     pub async fn write_partition(&self, replica: PartitionReplica) -> Result<(), ExportError> {
         let id = replica.id();
@@ -375,18 +332,7 @@ impl Archive {
     }
 
     async fn write(&self, name: &str, content: Vec<u8>, mode: PutMode) -> Result<(), ExportError> {
-        let path = self.path(name);
-        let stored = self.store.put_opts(&name.into(), content.into(), mode.into()).await;
-        stored.map_err(|error| access_error("write", &path, &error))?;
-        if is_s3(&self.location) {
-            return Ok(());
-        }
-        // The local store syncs neither the file nor the two directories above it.
-        let sync = |path: &Path| {
-            WritableFile::open(path)?.sync()?;
-            path.ancestors().skip(1).take(2).try_for_each(sync_dir)
-        };
-        sync(Path::new(&path)).map_err(|error| access_error("sync", &path, &error))
+        put(&*self.store, &self.location, name, content, mode).await
     }
 
     fn path(&self, name: &str) -> String {
@@ -401,15 +347,16 @@ impl Archive {
     }
 
     fn corrupt(&self, name: &str, cause: impl Display) -> ExportError {
-        ExportError::new(format!("the backup is corrupt: {}: {cause}", self.path(name))).hint(
+        let error = ExportError::new(format!("the backup is corrupt: {}: {cause}", self.path(name)));
+        ExportError { is_corrupt: true, ..error }.hint(
             "replace the file from another copy, run `overlay backup --verify` on the original cluster, or restore an \
              earlier --snapshot",
         )
     }
 }
 
-fn is_s3(location: &str) -> bool {
-    location.starts_with("s3://")
+fn exists(location: &str) -> bool {
+    is_s3(location) || Path::new(location).join("snapshots").is_dir()
 }
 
 fn snapshot_name(number: u32) -> String {
@@ -443,25 +390,40 @@ fn no_backup(location: &str) -> ExportError {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
-    #[test]
-    fn selected_table_keeps_only_the_omissions_that_may_concern_it() {
-        let column = json!({ "name": "id", "type": "Int64", "nullable": false, "role": "field" });
-        let schema = json!({ "columns": [column], "series_key": [0], "has_unique_key": true });
-        let table = json!({ "name": "t", "schema": schema, "tags": [], "sources": [], "partitions": [],
-            "last_change": [{ "counter": 1, "writer": "A" }, 1] });
-        let omissions = json!([
-            { "table": "t", "description": "table t" },
-            { "table": "t: u", "description": "a part of table t: u" },
-            "any recent writes",
-        ]);
-        let text = json!({ "tables": [table], "omissions": omissions }).to_string();
-        let mut snapshot: Snapshot = serde_json::from_str(&text).unwrap();
-        snapshot.select("t", "copy", "copy").unwrap();
-        let kept = Vec::from_iter(snapshot.omissions.iter().map(Omission::to_string));
-        assert_eq!(kept, ["table t", "any recent writes"]);
+    /// Each character stands for a snapshot: complete (`.`), corrupt (`!`), stale (`?`), or without the table of that name.
+    #[tokio::test]
+    async fn pruning_keeps_the_last_snapshot_before_each_omission() {
+        for (history, expected) in [
+            ("....", vec![3, 4]),
+            ("a..aaabbb", vec![3, 6, 8, 9]),
+            ("...???", vec![2, 3, 5, 6]),
+            ("!.!.", vec![2, 3, 4]),
+        ] {
+            let directory = tempfile::tempdir().unwrap();
+            let archive = Archive::create(&directory.path().to_string_lossy()).unwrap();
+            for kind in history.chars() {
+                let omissions = match kind {
+                    '.' | '!' => Vec::new(),
+                    '?' => vec![Omission::General(String::new())],
+                    table => vec![Omission::Table { table: table.to_string(), description: String::new() }],
+                };
+                let number = archive.write_snapshot(&Snapshot { omissions, ..Snapshot::default() }).await.unwrap();
+                if kind == '!' {
+                    std::fs::write(archive.path(&snapshot_name(number)), "").unwrap();
+                }
+            }
+            archive.prune(NonZeroUsize::new(2).unwrap()).await.unwrap();
+            assert_eq!(Vec::from_iter(archive.snapshot_numbers().await.unwrap()), expected, "{history}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_second_writer_gives_up() {
+        let directory = tempfile::tempdir().unwrap();
+        let archive = Archive::create(&directory.path().to_string_lossy()).unwrap();
+        let _lock = archive.lock().await.unwrap();
+        assert!(archive.lock().await.is_err());
     }
 }

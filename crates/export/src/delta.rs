@@ -27,7 +27,7 @@ use serde_json::{Value, json};
 use uuid::Uuid;
 
 use crate::ExportError;
-use crate::store::{open_store, store_error};
+use crate::store::{open_store, put, store_error};
 
 const COMMIT_PATH: &str = "_delta_log/00000000000000000000.json";
 
@@ -97,7 +97,7 @@ impl DeltaTable {
         let path = Path::from(format!("part-{:05}-{}.parquet", self.files.len(), self.id));
         let bytes = file.len();
         self.files.push(path.clone());
-        self.store.put(&path, file.into()).await.map_err(|error| store_error(&self.location, &error))?;
+        put(&*self.store, &self.location, path.as_ref(), file, PutMode::Overwrite).await?;
         self.actions.push(json!({ "add": {
             "path": path.as_ref(), "size": bytes, "modificationTime": self.created_ms, "dataChange": true,
             "partitionValues": {}, "stats": self.statistics(&rows).to_string(),
@@ -109,8 +109,7 @@ impl DeltaTable {
     pub async fn commit(self) -> Result<(), ExportError> {
         let lines: String = self.actions.iter().map(|action| format!("{action}\n")).collect();
         // The files are kept after an error, because the commit may have been stored nevertheless.
-        let stored = self.store.put_opts(&COMMIT_PATH.into(), lines.into(), PutMode::Create.into()).await;
-        stored.map(drop).map_err(|error| store_error(&self.location, &error))
+        put(&*self.store, &self.location, COMMIT_PATH, lines.into_bytes(), PutMode::Create).await
     }
 
     /// Removes the files that have been written, as far as the store allows.

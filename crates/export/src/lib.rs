@@ -1,16 +1,17 @@
 //! Writes partitions to a directory or to S3, as a backup or as a table for other programs.
 //!
-//! This crate does not know the cluster. Its caller downloads the partitions, and uploads them to restore a backup.
-//!
-//! - [`archive`] writes and reads the files of a backup.
+//! - [`archive`] writes and reads the files of a backup, and [`snapshot`] describes its tables.
+//! - [`backup`] copies the tables of a cluster to one.
 //! - [`restore`] plans the writes that load one.
+//! - [`row_count`] compares a list of partitions with the result of a query.
 //! - [`delta`] writes a Delta Lake table.
-//! - `store` opens the location of either.
+//! - `store` opens the location of a backup or a Delta table.
 //!
 //! # Example
 //!
 //! ```
-//! use overlay_export::archive::{Archive, Snapshot};
+//! use overlay_export::archive::Archive;
+//! use overlay_export::snapshot::Snapshot;
 //!
 //! let directory = tempfile::tempdir()?;
 //! let archive = Archive::create(&directory.path().to_string_lossy())?;
@@ -21,8 +22,11 @@
 //! ```
 
 pub mod archive;
+pub mod backup;
 pub mod delta;
 pub mod restore;
+pub mod row_count;
+pub mod snapshot;
 mod store;
 
 /// An error with its causes and its remedy.
@@ -36,11 +40,20 @@ pub struct ExportError {
     pub is_usage: bool,
     /// Whether a backup has a format that is too old or too new, as opposed to being damaged.
     pub is_unsupported: bool,
+    /// Whether a file of a backup is missing or damaged, as opposed to being inaccessible.
+    pub is_corrupt: bool,
 }
 
 impl ExportError {
     fn new(message: String) -> ExportError {
-        ExportError { message, causes: Vec::new(), hint: None, is_usage: false, is_unsupported: false }
+        ExportError {
+            message,
+            causes: Vec::new(),
+            hint: None,
+            is_usage: false,
+            is_unsupported: false,
+            is_corrupt: false,
+        }
     }
 
     fn usage(message: String) -> ExportError {

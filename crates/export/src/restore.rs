@@ -9,7 +9,7 @@ use overlay_core::network::Network;
 use overlay_core::{Date, DateRange, PartitionId, Team};
 use xxhash_rust::xxh3::Xxh3;
 
-use crate::archive::{Partition, Table};
+use crate::snapshot::{Partition, Table};
 
 /// The size of the rows as CSV at which a write is ended. The Leader holds at most 16 GiB of uploads, for an hour.
 const BATCH_CSV_BYTES: u64 = 4 << 30;

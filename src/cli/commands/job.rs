@@ -34,7 +34,7 @@ pub enum JobCommand {
   overlay job add agency https://example.org/latest.csv --preset uk-air --table air
   overlay job add porch http://192.0.2.7/json --device porch")]
     Add(Box<AddArgs>),
-    /// List the imports and calibrations that the Leader repeats, each with its last result
+    /// List the imports, calibrations and backups that the Leader repeats, each with its last result
     List {
         /// Print JSON
         #[arg(long)]
@@ -168,6 +168,7 @@ fn print_list(jobs: &[JobStatus]) {
     for job in jobs {
         let (state, next_run) = match job.state {
             JobState::Pending => ("pending", "now".to_owned()),
+            JobState::Ok if job.progress.is_partial => ("partial", format_time(job.progress.due_at)),
             JobState::Ok => ("ok", format_time(job.progress.due_at)),
             JobState::Failing => ("failing", format_time(job.progress.due_at)),
         };

@@ -1,6 +1,6 @@
 //! `overlay restore --repair`: replaces the files that the cluster cannot read by their copies in a backup.
 //!
-//! An id stands for the same rows in every snapshot, so a repair changes no table and needs no particular snapshot.
+//! An id stands for the same rows in every snapshot, so a repair needs no particular snapshot.
 
 use std::time::Duration;
 
@@ -10,15 +10,16 @@ use overlay_core::PartitionId;
 use overlay_core::api::failure::Failure;
 use overlay_core::plural::plural;
 use overlay_export::archive::Archive;
+use overlay_export::backup::{STATUS_TIMEOUT, is_unavailable};
 use overlay_storage::PartitionReplica;
 
-use super::{STATUS_TIMEOUT, is_unavailable};
 use crate::cli::commands::table::to_cli_error;
 use crate::cli::error::{CliError, Exit};
 
 /// With [`POLL_PAUSE`], 30 s. A node tries to load a partition at least every 10 s.
 const POLLS_MAX: u32 = 120;
 const POLL_PAUSE: Duration = Duration::from_millis(250);
+const NOT_IN_BACKUP: &str = "the backup has no intact copy of this version; see docs/operate/backup.md#repair";
 
 /// Counts the partitions that the cluster could not read.
 #[derive(Default)]
@@ -72,12 +73,39 @@ pub async fn repair_table(
                 continue;
             }
             Ok(_) => "no node serves the uploaded file yet; see `overlay doctor`",
-            Err(_) => "the backup has no intact copy of this version; see docs/operate/backup.md#repair",
+            Err(_) => NOT_IN_BACKUP,
+        };
+        eprintln!("cannot repair {subject} (partition {id}): {problem}");
+        outcome.lost += 1;
+    }
+    for id in entry.closed_logs.iter().filter_map(|gap| gap.partition) {
+        let subject = format!("the gap in {name} from {}", id.date_label());
+        let problem = match archive.read_partition(id).await {
+            Ok(replica) if fill_gap(client, &replica).await.map_err(to_cli_error(client))? => {
+                eprintln!("repaired {subject}");
+                outcome.repaired += 1;
+                continue;
+            }
+            Ok(_) => "the Leader has not added the uploaded rows yet; see `overlay doctor`",
+            Err(_) => NOT_IN_BACKUP,
         };
         eprintln!("cannot repair {subject} (partition {id}): {problem}");
         outcome.lost += 1;
     }
     Ok(outcome)
+}
+
+/// Uploads a partition that a gap has replaced, and returns whether the Leader then ends the gap in time.
+async fn fill_gap(client: &Client, replica: &PartitionReplica) -> Result<bool, Failure> {
+    for _ in 0..POLLS_MAX {
+        client.offer_replica(replica).await?;
+        tokio::time::sleep(POLL_PAUSE).await;
+        let entries = client.list_for_write().await?;
+        if entries.iter().flat_map(|(_, entry)| &entry.closed_logs).all(|gap| gap.partition != Some(replica.id())) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Uploads a partition, and returns whether the cluster then serves it in time.

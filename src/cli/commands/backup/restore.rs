@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures::{StreamExt, TryStreamExt, stream};
 use overlay_client::Client;
 use overlay_client::tables::new_change_id;
+use overlay_cluster::jobs::Job;
 use overlay_cluster::publications::Publication;
 use overlay_cluster::tables::networks::stored_network;
 use overlay_cluster::tables::objects::{INSTRUMENTS_PREFIX, Object, is_object_name};
@@ -20,14 +21,15 @@ use overlay_core::api::sql_state::SqlState;
 use overlay_core::network::Network;
 use overlay_core::plural::plural;
 use overlay_core::{PartitionId, site_edits};
-use overlay_export::archive::{Archive, Snapshot, Table};
+use overlay_export::archive::Archive;
 use overlay_export::restore::{Batch, Relation, Step, batches, relation, source_digest, staging_name};
+use overlay_export::snapshot::{Snapshot, Table};
 use overlay_node::write::check_table_name;
 use overlay_transport::devices::DeviceRequest;
 use overlay_transport::objects::ObjectRequest;
 use overlay_transport::services::{TableEdit, TableWrite};
 
-use super::{CONCURRENT_COPIES, repair, report_omissions, summarize, tokens};
+use super::{CONCURRENT_COPIES, repair, report_omissions, tokens};
 use crate::cli::arguments::GlobalArgs;
 use crate::cli::commands::table::to_cli_error;
 use crate::cli::error::{CliError, Exit};
@@ -37,7 +39,7 @@ use crate::cli::target;
 pub struct RestoreArgs {
     /// A directory, or s3://BUCKET/PREFIX
     location: String,
-    /// The snapshot to restore [default: the latest]
+    /// The snapshot to restore [default: the latest that has rows]
     #[arg(long, value_name = "NUMBER")]
     snapshot: Option<u32>,
     /// Restore only this table with its sites, flags and calibrations, and no tokens
@@ -73,7 +75,7 @@ pub fn run(global: &GlobalArgs, arguments: &RestoreArgs) -> Result<Exit, CliErro
             archive.check_format().await.map_err(CliError::from_export)?;
             return repair::run(client, &archive, arguments.table.as_deref()).await;
         }
-        let (number, mut snapshot) = archive.read_snapshot(arguments.snapshot).await.map_err(CliError::from_export)?;
+        let (number, mut snapshot) = select_snapshot(&archive, arguments.snapshot).await?;
         let restore = match &client {
             Some(client) => Some(Restore::new(client, &archive).await?),
             None => None,
@@ -91,7 +93,7 @@ pub fn run(global: &GlobalArgs, arguments: &RestoreArgs) -> Result<Exit, CliErro
         }
         let Some(restore) = restore else {
             verify(&archive, &snapshot).await?;
-            println!("snapshot {number} is intact: {}", summarize(&snapshot));
+            println!("snapshot {number} is intact: {}", snapshot.summary());
             return Ok(report_omissions(&snapshot));
         };
         let client = restore.client;
@@ -104,6 +106,11 @@ pub fn run(global: &GlobalArgs, arguments: &RestoreArgs) -> Result<Exit, CliErro
             }
         }
         verify(&archive, &snapshot).await?;
+        // A cluster that only tests the backup must not begin to write to it.
+        let schedules =
+            snapshot.tables.extract_if(.., |table| table.object::<Job>().is_some_and(|job| job.is_backup()));
+        let had_schedule = schedules.count() > 0;
+        let is_empty = snapshot.tables.is_empty();
         let saved_tokens = snapshot.tokens.take();
         snapshot.tables.sort_by_key(Step::of);
         let before_tokens = snapshot.tables.partition_point(|table| Step::of(table) <= Step::Instruments);
@@ -125,7 +132,14 @@ pub fn run(global: &GlobalArgs, arguments: &RestoreArgs) -> Result<Exit, CliErro
             left_out.insert(name.clone());
         }
         snapshot.tables.retain(|table| !left_out.contains(&table.name));
-        println!("restored snapshot {number}: {}", summarize(&snapshot));
+        if is_empty {
+            let error = CliError::new(Exit::FAILED, format!("snapshot {number} has no tables, so none was restored"));
+            return Err(error.hint("it is the backup of an empty node; check the location and --snapshot"));
+        }
+        if had_schedule {
+            eprintln!("note: a restore schedules no backups; run `overlay backup {} --every 1d`", arguments.location);
+        }
+        println!("restored snapshot {number}: {}", snapshot.summary());
         let exit = report_omissions(&snapshot);
         let entries = client.list_for_write().await.map_err(to_cli_error(client))?;
         let has_expired_rows = report_expired(&entries, &snapshot);
@@ -136,6 +150,19 @@ pub fn run(global: &GlobalArgs, arguments: &RestoreArgs) -> Result<Exit, CliErro
         }
         Ok(if has_expired_rows || !is_complete { Exit::PARTIAL } else { exit })
     })
+}
+
+/// Reads the snapshot `requested`, or else the latest. Skips empty ones, which release 0.2.0 let a new node add.
+async fn select_snapshot(archive: &Archive, requested: Option<u32>) -> Result<(u32, Snapshot), CliError> {
+    let (number, snapshot) = archive.read_snapshot(requested).await.map_err(CliError::from_export)?;
+    if requested.is_none()
+        && snapshot.rows() == 0
+        && let Some((earlier, snapshot)) = archive.latest_with_rows().await.map_err(CliError::from_export)?
+    {
+        eprintln!("note: using snapshot {earlier}, because snapshot {number} has no rows");
+        return Ok((earlier, snapshot));
+    }
+    Ok((number, snapshot))
 }
 
 /// Says what to do about a table whose restore has failed, given the cluster's `entries` after the failure.

@@ -8,20 +8,21 @@ use std::time::SystemTime;
 use futures::{StreamExt, stream};
 use overlay_client::Client;
 use overlay_cluster::tables::Origin;
-use overlay_core::api::failure::Failure;
-use overlay_core::api::request::{QueryKind, QuerySpec};
-use overlay_core::api::response::{Footer, QueryState, UnassignedDays};
+use overlay_cluster::tables::objects::is_object_name;
+use overlay_core::api::response::{Footer, QueryState};
 use overlay_core::plural::plural;
 use overlay_core::{TableSchema, observations};
 use overlay_export::delta::DeltaTable;
+use overlay_export::row_count::{check_complete, count_rows};
 use overlay_host::files::portable_name;
 use overlay_ingest::CsvExporter;
+use overlay_output::footer::warn_if_stale;
 use overlay_output::table::{format_bytes, format_count};
 use overlay_output::{OutputFileFormat, RowOutput, unassigned_days};
 use overlay_storage::rows::concat_rows;
 use overlay_storage::{Error, PartitionDirWriter, PartitionReplica};
 
-use super::{fetch_listing, find_table, to_cli_error};
+use super::{find_table, to_cli_error};
 use crate::cli::error::{CliError, Exit};
 
 /// Maximum number of partitions downloaded concurrently.
@@ -130,19 +131,25 @@ fn io_error<E: std::error::Error + Send + Sync + 'static>(path: &Path) -> impl F
 /// Exports the current version into a new or empty directory. A failed export leaves nothing there that could be
 /// imported. One that may lack rows is written, and exits with [`Exit::PARTIAL`].
 pub async fn run(client: &Client, name: &str, output: &Path, format: ExportFormat) -> Result<Exit, CliError> {
-    let (entries, stale) = fetch_listing(client).await?;
+    let (mut entries, stale) = client.list_for_backup().await.map_err(to_cli_error(client))?;
+    entries.retain(|(name, _)| !is_object_name(name));
+    warn_if_stale(stale.as_deref());
     let entry = find_table(&entries, name)?;
     let Some(version) = entry.current() else {
         return Err(CliError::new(Exit::USAGE, format!("table {name:?} was removed, so it cannot be exported")));
     };
     let unassigned = match entry.origin {
-        Origin::Configured => check_complete(client, name, version.rows()).await?,
+        Origin::Configured => check_complete(client, name, version.rows()).await.map_err(to_cli_error(client))?,
         _ => Vec::new(),
     };
     let mut omissions = match count_rows(client, name, version.rows(), true).await {
         Ok(footer) => find_omissions(footer.as_ref(), stale.as_deref()),
         Err(failure) => vec![format!("possibly some rows, because the table cannot be counted: {failure}")],
     };
+    // A count does not reveal the corrections in a log.
+    if omissions.is_empty() && entry.log.is_some() {
+        omissions.extend(stale.map(|reason| format!("any corrections that are only in the log: {reason}")));
+    }
     omissions.extend(unassigned_days::summary_lines(&unassigned).into_iter().map(|(_, line)| line));
     let mut export = Export::create(format, output, name, &version.schema).await?;
     let ids = version.partitions.iter().map(|partition| partition.metadata.id);
@@ -191,29 +198,6 @@ fn find_omissions(count: Option<&Footer>, stale_list: Option<&str>) -> Vec<Strin
         omissions.push(format!("the latest rows: {reason}"));
     }
     omissions
-}
-
-/// Counts the rows of a table with a query, whose result has one row if there are `expected` rows, and otherwise none.
-async fn count_rows(
-    client: &Client,
-    name: &str,
-    expected: u64,
-    allow_partial: bool,
-) -> Result<Option<Footer>, Failure> {
-    let query = QueryKind::Sql(format!("SELECT count(*) FROM \"{name}\" HAVING count(*) = {expected}"));
-    let mut reader = client.open(QuerySpec { allow_partial, ..QuerySpec::new(query) }).await?;
-    while reader.next().await.transpose()?.is_some() {}
-    Ok(reader.footer().cloned())
-}
-
-/// Checks that the listed partitions of a configured table are all that it has, and returns its unassigned days. The
-/// list shows only what nodes have reported so far, whereas a query verifies its coverage.
-pub async fn check_complete(client: &Client, name: &str, listed_rows: u64) -> Result<Vec<UnassignedDays>, CliError> {
-    let footer = count_rows(client, name, listed_rows, false).await.map_err(to_cli_error(client))?;
-    match footer.filter(|footer| footer.rows == 1) {
-        Some(footer) => Ok(footer.coverage.unassigned_days),
-        None => Err(CliError::new(Exit::FAILED, format!("nodes are still loading table {name:?}; try again later"))),
-    }
 }
 
 #[cfg(test)]

@@ -10,11 +10,13 @@ use std::time::Duration;
 
 use overlay_air_quality::operations::calibration::network;
 use overlay_client::Client;
-use overlay_cluster::jobs::{Endpoint, Job, JobSpec, Progress, Task};
+use overlay_cluster::jobs::{BACKUP_JOB, Endpoint, Job, JobSpec, Progress, Task};
 use overlay_cluster::tables::ChangeId;
 use overlay_cluster::tokens::AccessRole;
 use overlay_core::api::failure::Failure;
+use overlay_core::api::reason::Reason;
 use overlay_runtime::periodic;
+use overlay_runtime::problems::{ProblemKind, Problems};
 use overlay_transport::cluster_key::ClusterKey;
 use overlay_transport::connector::SharedConnector;
 use overlay_transport::devices::DeviceRequest;
@@ -22,8 +24,9 @@ use overlay_transport::objects::{JobState, JobStatus, ObjectRequest};
 use overlay_transport::principal::Principal;
 use overlay_transport::services::ClientService;
 use tokio::task::{AbortHandle, JoinSet};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
+use super::backups::{self, Backups};
 use super::feeds::{FeedWriter, Run};
 use super::{check_length, check_name, invalid, require, web_origin};
 use crate::feeds::FeedError;
@@ -44,12 +47,15 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 const RUN_TIMEOUT: Duration = Duration::from_secs(1800);
 /// The pause after the outcome of a run could not be stored.
 const STORE_PAUSE: Duration = Duration::from_secs(10);
+/// The number of consecutive failures that make a job a problem. An hourly job reaches it in about an hour.
+const REPORTED_FAILURES: u32 = 9;
 
 /// Manages and runs the jobs, which have the permissions of the cluster key.
 pub struct Jobs {
     pub writer: Arc<TableWriter>,
     pub queries: Arc<dyn ClientService>,
     pub feeds: FeedWriter,
+    pub backups: Backups,
     pub connector: SharedConnector,
     pub key: ClusterKey,
 }
@@ -63,8 +69,12 @@ impl Jobs {
         let mut checks = periodic(CHECK_INTERVAL);
         loop {
             checks.tick().await;
-            let may_run = membership.is_leader() && membership.check_majority().is_ok() && membership.is_synchronized();
-            let jobs: Vec<Job> = if may_run { membership.catalog().current().objects() } else { Vec::new() };
+            let mut jobs: Vec<Job> =
+                if membership.is_leader() { membership.catalog().current().objects() } else { Vec::new() };
+            let backup = jobs.iter().find(|job| job.is_backup()).cloned();
+            self.backups.monitor(backup, self.writer.node.problems(), membership.unix_ms(), Instant::now());
+            report_failures(&jobs, self.writer.node.problems());
+            jobs.retain(|job| self.may_run(job));
             while tasks.try_join_next().is_some() {}
             running.retain(|_, (spec, task)| {
                 if !jobs.iter().any(|job| job.spec == *spec) {
@@ -84,6 +94,9 @@ impl Jobs {
         check_name(&spec.name)?;
         require(caller, AccessRole::Admin, &format!("add the job {}", spec.name))?;
         self.check(&spec)?;
+        if let Task::Backup(task) = &spec.task {
+            backups::prepare(task).await?;
+        }
         let update = update_object(&self.writer, &spec.name, change, caller, |existing: Option<Job>, catalog| {
             if existing.is_none() && catalog.objects::<Job>().len() >= JOBS_MAX {
                 return Err(invalid(format!("there are {JOBS_MAX} jobs, which is the limit; remove one first")));
@@ -106,10 +119,50 @@ impl Jobs {
         update.await
     }
 
+    /// Starts the scheduled backup. That needs no change of the catalog, so it works on a failed disk.
+    pub(super) fn back_up_now(&self, caller: &Principal) -> Result<(), Failure> {
+        require(caller, AccessRole::Admin, "start a backup")?;
+        let job: Option<Job> = self.writer.node.membership.catalog().current().object(BACKUP_JOB);
+        if !job.is_some_and(|job| job.is_backup()) {
+            return Err(invalid("no backup is scheduled; schedule one first"));
+        }
+        self.backups.request();
+        Ok(())
+    }
+
+    /// Describes a job without its secrets.
+    pub(super) fn status(&self, job: Job) -> JobStatus {
+        let is_busy = job.is_backup() && self.backups.is_busy();
+        let Job { spec, progress } = self.backups.current(job);
+        let state = if is_busy || progress.ran_at.is_none() {
+            JobState::Pending
+        } else if progress.failures > 0 {
+            JobState::Failing
+        } else {
+            JobState::Ok
+        };
+        let server = spec.task.endpoint().and_then(|endpoint| web_origin(&endpoint.url));
+        let task = spec.task.to_string();
+        let backup = if let Task::Backup(backup) = spec.task { Some(backup) } else { None };
+        JobStatus { name: spec.name, task, server, backup, interval_s: spec.interval_s, state, progress }
+    }
+
+    /// Returns whether this Leader may run a job. Only a backup can do without the node's disk.
+    fn may_run(&self, job: &Job) -> bool {
+        let membership = &self.writer.node.membership;
+        match membership.check_majority() {
+            Ok(()) => membership.is_synchronized(),
+            Err(failure) => job.is_backup() && failure.reason == Some(Reason::Storage),
+        }
+    }
+
     fn check(&self, spec: &JobSpec) -> Result<(), Failure> {
         check_length("the job", &serde_json::json!(spec).to_string(), SPEC_BYTES_MAX)?;
         if !INTERVAL_S.contains(&spec.interval_s) {
             return Err(invalid(format!("the interval is {} s; choose one from 1 s to 7 days", spec.interval_s)));
+        }
+        if (spec.name == BACKUP_JOB) != matches!(spec.task, Task::Backup(_)) {
+            return Err(invalid(format!("the name {BACKUP_JOB} is that of the scheduled backup, and of no other job")));
         }
         if let Some(endpoint) = spec.task.endpoint() {
             downloader(endpoint)?;
@@ -117,33 +170,44 @@ impl Jobs {
         match &spec.task {
             Task::Import { feed, table, .. } => self.feeds.check(feed, table),
             Task::Poll { device, .. } => self.feeds.device_principal(device).map(drop),
-            Task::Calibrate { .. } => Ok(()),
+            Task::Calibrate { .. } | Task::Backup(_) => Ok(()),
         }
     }
 
     /// Runs a job whenever it is due, until it is removed or changed.
     async fn repeat(self: Arc<Self>, spec: JobSpec) {
-        let membership = &self.writer.node.membership;
         let mut known = KnownHours::default();
         while let Some(job) = self.stored(&spec) {
-            if job.is_due(membership.unix_ms()) {
+            if self.begin_run(&job) {
                 // A job that is added again reads everything again, because its table may have been removed.
                 if job.progress.ran_at.is_none() {
                     known = KnownHours::default();
                 }
-                let finished = self.run_once(job.clone(), &mut known).await;
+                let mut finished = self.run_once(&job, job.clone(), &mut known).await;
                 while let Err(error) = self.store(&job, &finished).await {
                     tracing::warn!(job = spec.name, %error, "cannot store the outcome of a job");
                     sleep(STORE_PAUSE).await;
+                    if job.is_backup() && self.begin_run(&finished) {
+                        finished = self.run_once(&job, finished, &mut known).await;
+                    }
+                }
+                if job.is_backup() {
+                    self.backups.forget_outcome();
                 }
             }
             sleep(CHECK_INTERVAL).await;
         }
     }
 
-    /// Runs a job, and returns it with the outcome.
-    async fn run_once(&self, mut job: Job, known: &mut KnownHours) -> Job {
-        let outcome = timeout(RUN_TIMEOUT, Box::pin(self.execute(&job, known))).await;
+    /// Returns whether a job must run now.
+    fn begin_run(&self, job: &Job) -> bool {
+        let is_due = job.is_due(self.writer.node.membership.unix_ms());
+        if job.is_backup() { self.backups.begin(is_due) } else { is_due }
+    }
+
+    /// Runs a job, which the catalog has as `stored`, and returns it with the outcome.
+    async fn run_once(&self, stored: &Job, mut job: Job, known: &mut KnownHours) -> Job {
+        let outcome = timeout(RUN_TIMEOUT, Box::pin(self.execute(&mut job, known))).await;
         let unix_ms = self.writer.node.membership.unix_ms();
         let task = job.spec.task.clone();
         match outcome {
@@ -156,11 +220,14 @@ impl Jobs {
         if job.progress.failures == 1 {
             tracing::warn!(job = job.spec.name, error = job.progress.message, "a job has failed, and will be retried");
         }
+        if job.is_backup() {
+            self.backups.end(stored, &job.progress);
+        }
         job
     }
 
     /// Performs the task of a job, and summarizes the result.
-    async fn execute(&self, job: &Job, known: &mut KnownHours) -> Result<String, FeedError> {
+    async fn execute(&self, job: &mut Job, known: &mut KnownHours) -> Result<String, FeedError> {
         let client = leader_client(&self.writer.node, &self.connector, self.key.clone().into());
         match &job.spec.task {
             Task::Import { endpoint, feed, table } => {
@@ -168,6 +235,10 @@ impl Jobs {
                 run.import(feed, job.progress.succeeded_at, known).await
             }
             Task::Poll { endpoint, device } => self.feeds.poll(&downloader(endpoint)?, device).await,
+            Task::Backup(task) => {
+                let state_dir = self.writer.node.membership.state_dir().path();
+                Ok(backups::run(&client, task, state_dir, &mut job.progress).await?)
+            }
             Task::Calibrate { table, parameter, monitors, excluded_monitors } => {
                 let objects = client.manage_objects(&ObjectRequest::Devices(DeviceRequest::List)).await?;
                 let request = network::Request {
@@ -204,15 +275,16 @@ impl Jobs {
     }
 }
 
-/// Describes a job without its secrets.
-pub(super) fn status(Job { spec, progress }: Job) -> JobStatus {
-    let state = match progress.ran_at {
-        None => JobState::Pending,
-        Some(_) if progress.failures > 0 => JobState::Failing,
-        Some(_) => JobState::Ok,
-    };
-    let server = spec.task.endpoint().and_then(|endpoint| web_origin(&endpoint.url));
-    JobStatus { name: spec.name, task: spec.task.to_string(), server, interval_s: spec.interval_s, state, progress }
+/// Raises a problem for each job that keeps failing, and clears the others. The backup reports for itself.
+fn report_failures(jobs: &[Job], problems: &Problems) {
+    let failing = jobs.iter().filter(|job| !job.is_backup() && job.progress.failures >= REPORTED_FAILURES);
+    let names: Vec<&str> = failing.map(|job| job.spec.name.as_str()).collect();
+    problems.retain(ProblemKind::Job, |subject| names.contains(&subject));
+    // Only administrators may see the error, which can quote a response.
+    let remedy = "Check its source, and that its key is still valid. `overlay job list` shows the error.";
+    for name in names {
+        problems.raise(ProblemKind::Job, name, format!("The scheduled job {name} keeps failing."), remedy);
+    }
 }
 
 fn downloader(endpoint: &Endpoint) -> Result<Downloader, Failure> {
@@ -223,5 +295,24 @@ fn without_secrets(message: String, task: &Task) -> String {
     match task.endpoint() {
         Some(endpoint) => redact(message, endpoint),
         None => message,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_job_is_a_problem_while_it_keeps_failing() {
+        let task = Task::Poll { endpoint: Endpoint { url: String::new(), key: None }, device: "roof".into() };
+        let spec = JobSpec { name: "roof".into(), interval_s: 60, task };
+        let problems = Problems::default();
+        for (failures, count) in [(REPORTED_FAILURES - 1, 0), (REPORTED_FAILURES, 1), (0, 0), (u32::MAX, 1)] {
+            let job = Job { spec: spec.clone(), progress: Progress { failures, ..Progress::default() } };
+            report_failures(&[job], &problems);
+            assert_eq!(problems.current().len(), count);
+        }
+        report_failures(&[], &problems);
+        assert!(problems.current().is_empty());
     }
 }
