@@ -1,9 +1,12 @@
 """Tests the service that `overlay init` sets up."""
 
+import json
 import re
 import shutil
 import socket
+import ssl
 import subprocess
+from urllib.request import Request, urlopen
 
 import pytest
 from influx import post
@@ -29,13 +32,30 @@ def contents(directory):
 def test_tokens_work_with_their_roles_and_after_a_restart(service):
     # The name belongs to no address of this machine, as behind a router.
     output = service.run("init", "--host", "air.invalid", *FREE_PORTS)
-    port, device_port = re.findall(r"https?://air\.invalid:(\d+)/", output)[:2]
+    port, device_port = (re.search(rf"{scheme}://air\.invalid:(\d+)/", output)[1] for scheme in ["https", "http"])
     tokens = {name: (service.dir / f"{name}.token").read_text().strip() for name in ["admin", "device"]}
     for name, token in tokens.items():
         assert (service.dir / f"{name}.token").stat().st_mode & 0o777 == 0o600
         assert token not in output
     service.run("down")
     service.run("up", "--detach")
+
+    code = re.search(rf"https://air\.invalid:{port}/#invitation=(\w+)", output)[1]
+    context = ssl.create_default_context(cafile=service.dir / ".overlay/tls/ca.crt")
+
+    def call(route, body="", token="", method="POST"):
+        request = Request(f"https://127.0.0.1:{port}/api/v1/{route}", body.encode(), {"authorization": f"Bearer {token}"}, method=method)
+        with urlopen(request, context=context) as response:
+            return json.load(response)["secret"]
+
+    owner = call("accept-invitation", code)
+    links = [call("own-invitation", token=owner) for _ in range(99)]
+    service.run("invite", "Owner", "--role", "admin", code=2, message="100 sign-ins and links")
+    call("accept-invitation", links[0])
+    # Removing oneself keeps only the present sign-in.
+    call("people", "Owner", owner, "DELETE")
+    call("own-invitation", token=owner)
+    assert re.search(r"Owner +admin +1", service.run("invite"))
 
     def write(name, line):
         return post(f"http://127.0.0.1:{device_port}/write", line, {"Authorization": f"Token {tokens[name]}"})[0]

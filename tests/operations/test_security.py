@@ -33,12 +33,13 @@ from pyarrow import flight
 pytestmark = pytest.mark.step("operations")
 
 POLICY = re.findall(r'\("(/[^"]*)", (\w+)\)', (PROJECT / "crates/transport/src/access_policy.rs").read_text())
-ROLES = ["read", "append", "write", "admin"]
-READERS = ["read", "write", "admin"]
+ROLES = ["read", "append", "caretaker", "write", "admin"]
+READERS = ["read", "caretaker", "write", "admin"]
 #: The methods of readers that an upload needs too.
 UPLOAD_METHODS = ("/GetStatus", "/ListTables", "/Handshake", "/DoPut")
 #: The credentials that each permission admits, as in docs/operate/access.md.
-ADMITTED = {"Status": READERS, "Read": READERS, "Append": ROLES[1:], "Write": ROLES[2:], "Admin": ROLES[3:], "Peer": []}
+ADMITTED = {"Status": READERS, "Read": READERS, "Append": ROLES[1:], "Write": ROLES[3:], "Admin": ROLES[4:], "Peer": []}
+ADMITTED |= {"Annotate": ROLES[2:], "Tend": ["caretaker", "admin"]}
 PORTS = ["address", "http_address", "postgres_address"]
 
 

@@ -20,15 +20,25 @@ pub const TOKENS_MAX: usize = 10_000;
 /// How long an expired token stays listed: 30 days.
 const EXPIRED_RETENTION_S: u64 = 30 * 86_400;
 
-/// The permission level of a token. Each level includes the ones before it, except that `Append` cannot read.
+/// The permission level of a token. Each level includes the ones before it, except that `Append` cannot read, and
+/// that `Write` cannot manage devices, pages and webhooks as `Caretaker` can.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum AccessRole {
     Read,
     /// Adds rows and creates tables, but cannot read, change or remove anything that exists.
     Append,
+    /// Tends devices, sites, flags, calibrations, alerts and pages, but cannot change or remove readings.
+    Caretaker,
     Write,
     Admin,
+}
+
+impl AccessRole {
+    /// Returns whether this role passes a check that asks for `required`.
+    pub fn satisfies(self, required: AccessRole) -> bool {
+        self >= required && (self, required) != (AccessRole::Write, AccessRole::Caretaker)
+    }
 }
 
 impl fmt::Display for AccessRole {
@@ -36,6 +46,7 @@ impl fmt::Display for AccessRole {
         f.write_str(match self {
             AccessRole::Read => "read",
             AccessRole::Append => "append",
+            AccessRole::Caretaker => "caretaker",
             AccessRole::Write => "write",
             AccessRole::Admin => "admin",
         })
@@ -46,8 +57,9 @@ impl FromStr for AccessRole {
     type Err = &'static str;
 
     fn from_str(name: &str) -> Result<AccessRole, Self::Err> {
-        let roles = [AccessRole::Read, AccessRole::Append, AccessRole::Write, AccessRole::Admin];
-        roles.into_iter().find(|role| role.to_string() == name).ok_or("the role must be read, append, write or admin")
+        let roles = [AccessRole::Read, AccessRole::Append, AccessRole::Caretaker, AccessRole::Write, AccessRole::Admin];
+        let role = roles.into_iter().find(|role| role.to_string() == name);
+        role.ok_or("the role must be read, append, caretaker, write or admin")
     }
 }
 
@@ -69,9 +81,43 @@ pub struct AccessToken {
     /// Set if `overlay device add` has created the token. Its role is then `Append`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub device: Option<DeviceGrant>,
+    /// Set if the token is an invitation, or comes from one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub person: Option<Person>,
+}
+
+/// The holder of a token. A person has one token for each browser.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Person {
+    pub name: String,
+    /// Whether the secret is the code of a link, which can only be exchanged for a token.
+    pub is_invitation: bool,
+}
+
+/// The reason why an invitation cannot be accepted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum InvitationError {
+    #[error("this invitation is unknown; check that the link is complete, or ask for a new one")]
+    Unknown,
+    #[error("this invitation was already used or cancelled; ask for a new link")]
+    Used,
+    #[error("this invitation has expired; ask for a new link")]
+    Expired,
+    #[error("the limit of {} tokens is reached; tell the person who invited you", TOKENS_MAX)]
+    TableFull,
 }
 
 impl AccessToken {
+    /// Returns the name of the person who holds the token, or is invited by it.
+    pub fn person_name(&self) -> Option<&str> {
+        self.person.as_ref().map(|person| person.name.as_str())
+    }
+
+    /// Returns whether this is an invitation, which authenticates no request.
+    pub fn is_invitation(&self) -> bool {
+        self.person.as_ref().is_some_and(|person| person.is_invitation)
+    }
+
     /// Returns "revoked" or "expired" if the token is not valid at `now_s`.
     pub fn invalid_state(&self, now_s: u64) -> Option<&'static str> {
         match self.is_revoked {
@@ -120,6 +166,42 @@ impl TokenTable {
         std::mem::replace(&mut self.digest, digest) != digest
     }
 
+    /// Returns the invitation whose code has this hash.
+    ///
+    /// # Errors
+    /// Fails if it is unknown, used, or expired at `now_s`.
+    pub fn open_invitation(&self, hash: &str, now_s: u64) -> Result<&AccessToken, InvitationError> {
+        let invitation = self.get(hash).filter(|token| token.is_invitation()).ok_or(InvitationError::Unknown)?;
+        match invitation.invalid_state(now_s) {
+            None => Ok(invitation),
+            Some(_) if invitation.is_revoked => Err(InvitationError::Used),
+            Some(_) => Err(InvitationError::Expired),
+        }
+    }
+
+    /// Returns the entries that revoke the invitation `hash` and add the token `token_hash` when they are merged. The same
+    /// exchange is allowed again, so that a request can be retried.
+    ///
+    /// # Errors
+    /// Fails as [`Self::open_invitation`] does, or if the table has [`TOKENS_MAX`] entries.
+    pub fn accepting_entries(
+        &self,
+        hash: &str,
+        token_hash: &str,
+        now_s: u64,
+    ) -> Result<[AccessToken; 2], InvitationError> {
+        if let (Some(used), Some(token)) = (self.get(hash), self.get(token_hash)) {
+            return Ok([used.clone(), token.clone()]);
+        }
+        let invitation = self.open_invitation(hash, now_s)?;
+        if self.tokens.len() >= TOKENS_MAX {
+            return Err(InvitationError::TableFull);
+        }
+        let person = invitation.person.clone().map(|person| Person { is_invitation: false, ..person });
+        let token = AccessToken { hash: token_hash.to_owned(), expires_s: None, person, ..invitation.clone() };
+        Ok([AccessToken { is_revoked: true, ..invitation.clone() }, token])
+    }
+
     /// Returns the entries that add the tokens of a backup when they are merged.
     ///
     /// A known token stays as it is, unless the backup has revoked it. A valid token whose name is in use gets a part of
@@ -136,6 +218,8 @@ impl TokenTable {
                 entries.push(AccessToken { is_revoked: known.is_revoked || token.is_revoked, ..known.clone() });
                 continue;
             }
+            // An invitation may have been used since the backup.
+            token.is_revoked |= token.is_invitation();
             if token.invalid_state(now_s).is_none() && names_in_use.contains(token.name.as_str()) {
                 token.name = format!("{:.23}-{:.8}", token.name, token.hash);
             }
@@ -197,7 +281,29 @@ mod tests {
             expires_s,
             tables: TableScope::default(),
             device: None,
+            person: None,
         }
+    }
+
+    #[test]
+    fn invitation_is_accepted_once_before_it_expires() {
+        let person = Some(Person { name: "Maria".into(), is_invitation: true });
+        let invitation = AccessToken { person, ..token(1, 0, Some(10)) };
+        let mut table = TokenTable::default();
+        assert!(table.restored_entries(vec![invitation.clone()], 5).unwrap()[0].is_revoked);
+        table.merge([invitation.clone()]);
+        assert_eq!(table.accepting_entries("1", "a", 10), Err(InvitationError::Expired));
+        let mut full = table.clone();
+        full.merge((2..=TOKENS_MAX).map(|number| token(number, 0, None)));
+        assert_eq!(full.accepting_entries("1", "a", 9), Err(InvitationError::TableFull));
+
+        let entries = table.accepting_entries("1", "a", 9).unwrap();
+        table.merge(entries.clone());
+        assert!(!table.merge([invitation]), "a stale replica cannot open it again");
+        assert_eq!(table.accepting_entries("1", "a", 9), Ok(entries));
+        assert_eq!(table.accepting_entries("1", "b", 9), Err(InvitationError::Used));
+        assert_eq!(table.accepting_entries("a", "b", 9), Err(InvitationError::Unknown));
+        assert_eq!(table.get("a").unwrap().invalid_state(u64::MAX), None);
     }
 
     #[test]

@@ -170,6 +170,12 @@ impl AccessControl {
     /// Runs the handler of an authorized request.
     async fn run(&self, mut request: Request, permission: Permission, next: Next) -> Response {
         let principal = Principal::of(request.extensions()).clone();
+        // Without authentication, the hosts of the cluster read anonymously.
+        if (principal != Principal::Anonymous || permission == Permission::Read)
+            && let Some(Caller { lease: Some(lease), .. }) = request.extensions().get::<Caller>()
+        {
+            lease.mark_authorized();
+        }
         let path = request.uri().path();
         let is_collector = permission == Permission::Append && access_policy::is_line_protocol(path);
         if is_collector || path.starts_with("/api/v1/public/") {
@@ -187,9 +193,8 @@ impl AccessControl {
             }
             return response;
         };
-        // The console polls the log, which would fill it with these lines.
-        let reads_log = reads_log(request.uri().path());
-        if permission == Permission::Admin && !reads_log {
+        let is_inspection = is_inspection(request.method(), request.uri().path());
+        if matches!(permission, Permission::Tend | Permission::Admin) && !is_inspection {
             principal.audit(request.uri().path());
         }
         if let Principal::Token(token) = &principal {
@@ -203,7 +208,7 @@ impl AccessControl {
         }
         match principal {
             // The outcome of a change is always delivered, even if the change revoked the caller's own token.
-            Principal::Token(token) if (permission == Permission::Read && !upload.is_on()) || reads_log => {
+            Principal::Token(token) if (permission == Permission::Read && !upload.is_on()) || is_inspection => {
                 response.map(|body| authenticator.guard(body, &token))
             }
             _ => response,
@@ -264,7 +269,12 @@ impl AccessControl {
         match permission {
             Permission::Public | Permission::Status => Ok(()),
             Permission::Read => self.authorize_reader(&caller, None).await.map(drop),
-            Permission::Append | Permission::Write | Permission::Admin | Permission::Peer => Err(key_error),
+            Permission::Append
+            | Permission::Annotate
+            | Permission::Tend
+            | Permission::Write
+            | Permission::Admin
+            | Permission::Peer => Err(key_error),
             Permission::Join => {
                 if self.trust.is_local_owner(&caller).await {
                     head.extensions.insert(TokenExemption);
@@ -288,13 +298,15 @@ async fn authorize_token(
         Permission::Peer => return Err(key_error),
         Permission::Status | Permission::Read => AccessRole::Read,
         Permission::Append => AccessRole::Append,
-        Permission::Write => AccessRole::Write,
-        Permission::Admin => AccessRole::Admin,
+        Permission::Annotate | Permission::Write => AccessRole::Write,
+        Permission::Tend | Permission::Admin => AccessRole::Admin,
     };
     if secret.is_none() && [HEADER, SESSION_HEADER].iter().any(|name| head.headers.contains_key(*name)) {
         return Err(key_error);
     }
     let token = authenticator.verify(secret.as_deref()).await?;
+    let is_for_caretakers = matches!(permission, Permission::Annotate | Permission::Tend);
+    let role = if is_for_caretakers && token.role == AccessRole::Caretaker { token.role } else { role };
     let require = |role| {
         let message =
             || format!("the request needs the role {role}, but the token {} has the role {}", token.name, token.role);
@@ -315,8 +327,7 @@ async fn authorize_token(
     if !token.tables.is_unrestricted() && !access_policy::is_table_scoped(path) {
         return Err(Principal::Token(token).deny(&format!("use {path}, which concerns all tables")));
     }
-    // The logs help to find out why there is no majority.
-    if permission == Permission::Admin && !reads_log(path) {
+    if matches!(permission, Permission::Tend | Permission::Admin) && needs_confirmation(&head.method, path) {
         authenticator.authority.confirm(&token).await?;
     }
     let malformed =
@@ -327,8 +338,35 @@ async fn authorize_token(
     Ok(())
 }
 
-fn reads_log(path: &str) -> bool {
-    path.starts_with("/api/v1/logs/")
-        || ["/overlay.v1.Overlay/GetLogs", "/api/v1/writes", "/api/v1/devices", "/overlay.v1.Overlay/GetWriteReport"]
-            .contains(&path)
+/// Returns whether an administrative request only reads state. The console polls these, so they are not audited.
+fn is_inspection(method: &Method, path: &str) -> bool {
+    match path {
+        "/overlay.v1.Overlay/GetLogs" | "/overlay.v1.Overlay/GetWriteReport" => true,
+        "/api/v1/writes" | "/api/v1/devices" => true,
+        "/api/v1/backups" | "/api/v1/notifications" | "/api/v1/people" => method.is_safe(),
+        _ => path.starts_with("/api/v1/logs/"),
+    }
+}
+
+/// Returns whether the Leader must confirm the token of an administrative request, which takes a majority and a
+/// writable disk. Inspections show why those are lacking, and the scheduled backup rescues the rows.
+fn needs_confirmation(method: &Method, path: &str) -> bool {
+    !is_inspection(method, path) && path != "/api/v1/back-up"
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn changes_of_settings_need_a_confirmed_token() {
+        for path in ["/api/v1/backups", "/api/v1/notifications", "/api/v1/people"] {
+            assert!(!needs_confirmation(&Method::GET, path));
+            for method in [Method::POST, Method::PATCH, Method::DELETE] {
+                assert!(needs_confirmation(&method, path));
+            }
+        }
+        assert!(!needs_confirmation(&Method::POST, "/api/v1/back-up"));
+        assert!(!is_inspection(&Method::POST, "/api/v1/back-up"));
+    }
 }

@@ -9,20 +9,24 @@
 
 use axum::http::{Method, Uri};
 
-use Permission::{Admin, Append, Join, Peer, Public, Read, Status, Write};
+use Permission::{Admin, Annotate, Append, Join, Peer, Public, Read, Status, Tend, Write};
 
 /// The permission that a call requires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Permission {
     /// Health checks, API descriptions, the console's files and published tables. Granted to every caller.
     Public,
-    /// Status and metrics. Requires a read, write or admin token; without authentication, granted to every caller.
+    /// Status and metrics. Requires any role but append; without authentication, granted to every caller.
     Status,
-    /// Queries, rows and table metadata. Requires a read, write or admin token; without authentication, granted to
+    /// Queries, rows and table metadata. Requires any role but append; without authentication, granted to
     /// hosts of the cluster. A token other than an administrator's reaches only the results of its team.
     Read,
-    /// Uploads. Requires an append, write or admin token. The Leader checks what the upload would change.
+    /// Uploads. Requires any role but read. The Leader checks what the upload would change.
     Append,
+    /// Flags, sites, calibrations and alerts. Requires a caretaker, write or admin token.
+    Annotate,
+    /// Devices, public pages and webhooks. Requires a caretaker or admin token.
+    Tend,
     /// Other changes to tables. Requires a write or admin token.
     Write,
     /// Logs, settings, membership, tokens, keys and shutdown. Requires an admin token.
@@ -50,7 +54,7 @@ pub const GRPC_METHODS: &[(&str, Permission)] = &[
     ("/overlay.v1.Overlay/DescribeQuery", Read),
     ("/overlay.v1.Overlay/KillQuery", Admin),
     ("/overlay.v1.Overlay/GetLogs", Admin),
-    ("/overlay.v1.Overlay/GetWriteReport", Admin),
+    ("/overlay.v1.Overlay/GetWriteReport", Tend),
     ("/overlay.v1.Overlay/Control", Admin),
     ("/overlay.v1.Overlay/Shutdown", Admin),
     ("/overlay.v1.Tables/ListTables", Read),
@@ -58,7 +62,8 @@ pub const GRPC_METHODS: &[(&str, Permission)] = &[
     ("/overlay.v1.Tables/OfferPartitions", Append),
     ("/overlay.v1.Tables/UploadPartition", Append),
     ("/overlay.v1.Tables/WriteTable", Append),
-    ("/overlay.v1.Tables/EditTable", Write),
+    // The Leader checks which edits a caretaker may make.
+    ("/overlay.v1.Tables/EditTable", Annotate),
     // The handler checks the role that a change needs.
     ("/overlay.v1.Tables/ManageObjects", Read),
     ("/overlay.v1.Members/Join", Join),
@@ -129,21 +134,35 @@ pub const HTTP_ROUTES: &[(&str, Permission)] = &[
     ("/api/v1/declare/{name}", Write),
     ("/api/v1/parameters/{name}", Read),
     ("/api/v1/flags/{name}", Read),
-    ("/api/v1/add-flag/{name}", Write),
-    ("/api/v1/remove-flag/{name}", Write),
+    ("/api/v1/add-flag/{name}", Annotate),
+    ("/api/v1/remove-flag/{name}", Annotate),
     ("/api/v1/sites/{name}", Read),
-    ("/api/v1/edit-site/{name}", Write),
+    ("/api/v1/edit-site/{name}", Annotate),
     ("/api/v1/calibrations/{name}", Read),
     ("/api/v1/comparison/{name}", Read),
-    ("/api/v1/publish/{name}", Admin),
+    ("/api/v1/calibrate/{name}", Annotate),
+    ("/api/v1/use-channel/{name}", Annotate),
+    ("/api/v1/note-repair/{name}", Annotate),
+    ("/api/v1/report/{name}", Read),
+    ("/api/v1/preview/{name}", Tend),
+    ("/api/v1/publish/{name}", Tend),
     ("/api/v1/session", Append),
+    ("/api/v1/backups", Admin),
+    ("/api/v1/back-up", Admin),
     ("/api/v1/alerts", Read),
-    ("/api/v1/alerts/{name}", Write),
-    ("/api/v1/test-alert/{name}", Admin),
-    ("/api/v1/devices", Admin),
-    ("/api/v1/devices/{name}", Admin),
+    ("/api/v1/alerts/{name}", Annotate),
+    ("/api/v1/test-alert/{name}", Tend),
+    ("/api/v1/devices", Tend),
+    ("/api/v1/devices/{name}", Tend),
+    ("/api/v1/people", Admin),
+    // The Leader checks that the caller is a person or an administrator.
+    ("/api/v1/own-invitation", Read),
+    ("/api/v1/accept-invitation", Public),
+    ("/api/v1/problems", Read),
+    ("/api/v1/notifications", Admin),
+    ("/api/v1/notifications/test", Admin),
     ("/api/v1/logs/{name}", Admin),
-    ("/api/v1/writes", Admin),
+    ("/api/v1/writes", Tend),
     ("/api/v1/cancel/{name}", Admin),
     ("/api/v1/control", Admin),
     ("/api/v1/faults", Admin),
@@ -151,6 +170,7 @@ pub const HTTP_ROUTES: &[(&str, Permission)] = &[
     ("/", Public),
     ("/assets/{name}", Public),
     ("/public/{name}", Public),
+    ("/preview", Public),
     ("/api/v1/public", Public),
     ("/api/v1/public/{name}", Public),
     ("/api/v1/public/{name}/hourly.csv", Public),
@@ -223,6 +243,10 @@ const TABLE_SCOPED_PATHS: &[&str] = &[
     "/api/v1/edit-site/{name}",
     "/api/v1/calibrations/{name}",
     "/api/v1/comparison/{name}",
+    "/api/v1/calibrate/{name}",
+    "/api/v1/use-channel/{name}",
+    "/api/v1/note-repair/{name}",
+    "/api/v1/report/{name}",
     "/api/v1/session",
     "/api/v1/status",
 ];

@@ -40,7 +40,8 @@ pub trait TokenAuthority: Send + Sync + 'static {
 /// # Errors
 /// `ACCESS_TOKEN` if the token is unknown, revoked, or expired at the Unix time `now`.
 pub fn valid_token<'a>(tokens: &'a TokenTable, hash: &str, now: Duration) -> Result<&'a AccessToken, Failure> {
-    let token = tokens.get(hash).ok_or_else(|| Failure::new(Reason::AccessToken, "the access token is unknown"))?;
+    let token = tokens.get(hash).filter(|token| !token.is_invitation());
+    let token = token.ok_or_else(|| Failure::new(Reason::AccessToken, "the access token is unknown"))?;
     match token.invalid_state(now.as_secs()) {
         Some(state) => Err(Failure::new(Reason::AccessToken, format!("the access token {} is {state}", token.name))),
         None => Ok(token),

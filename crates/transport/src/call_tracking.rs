@@ -17,7 +17,7 @@ use tonic::body::Body;
 use tonic::codegen::{Service, http};
 
 use crate::access_policy;
-use crate::connection_limiter::{CallGuard, ConnectionLease, ConnectionState};
+use crate::connection_limiter::{CallGuard, ConnectionLease, ConnectionState, VisitorCharge};
 use crate::connector::Caller;
 use crate::received_writes::{PendingWrite, ReceivedWrites};
 use crate::request_buffers::{RequestBody, UploadSwitch};
@@ -98,6 +98,18 @@ fn is_grpc_path(path: &str) -> bool {
     parts.next().is_some_and(|service| service.contains('.')) && parts.next().is_some()
 }
 
+/// A part of a response to a visitor. HTTP/2 may hold it long after the call has ended.
+struct VisitorData {
+    bytes: Bytes,
+    _charge: VisitorCharge,
+}
+
+impl AsRef<[u8]> for VisitorData {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
 /// A response body that keeps its call active and tracks large messages.
 #[derive(Default)]
 pub struct TrackedBody {
@@ -138,6 +150,13 @@ impl http_body::Body for TrackedBody {
         if let Some(Ok(frame)) = &frame
             && let Some(data) = frame.data_ref()
         {
+            // A visitor's responses must not count towards the limit at which the owner's are closed.
+            if let Some(lease) = &self.lease
+                && lease.is_visitor()
+            {
+                let charged = VisitorData { bytes: data.clone(), _charge: lease.charge_visitor(data.len()) };
+                return Poll::Ready(Some(Ok(Frame::data(Bytes::from_owner(charged)))));
+            }
             self.message = self.lease.as_ref().and_then(|lease| lease.track_response(data));
         }
         Poll::Ready(self.next_fragment().map(Ok).or(frame))

@@ -9,6 +9,9 @@
 //! A neighbor's connection is never evicted. A connection belongs to a neighbor once its link handshake has been
 //! accepted.
 //!
+//! Connections without a credential also share a budget of memory (`visitor_budget`). While they have more than a quarter
+//! of the slots, a new connection evicts one of them instead, even a busy one.
+//!
 //! Invariant: `count` equals the number of connections in `by_host`, and is at most `max_connections`.
 
 use std::collections::BTreeMap;
@@ -27,6 +30,7 @@ use parking_lot::Mutex;
 use crate::MESSAGE_BYTES_MAX;
 use crate::received_writes::ConnectionWrites;
 use crate::response_buffers::{ResponseBuffers, SplitMessage, TRACKED_BYTES_MIN};
+use crate::visitor_budget::VisitorBudget;
 
 /// The limit on incomplete requests per connection, in bytes: a neighbor's largest message plus some smaller ones.
 const CONNECTION_BUFFER_BYTES_MAX: u64 = MESSAGE_BYTES_MAX as u64 + (4 << 20);
@@ -37,6 +41,10 @@ const TOTAL_BUFFER_BYTES_MAX: u64 = 256 << 20;
 const TOTAL_BUFFER_BYTES_MIN: u64 = 64 << 20;
 const _: () = assert!(TOTAL_BUFFER_BYTES_MIN >= 3 * CONNECTION_BUFFER_BYTES_MAX);
 const GUARANTEED_BUFFER_BYTES: u64 = 96 << 10;
+/// The budget of all visitors on a large machine. A machine of 512 MiB has an eighth of it.
+const VISITOR_BYTES_MAX: usize = 512 << 20;
+/// The charge for a visitor's call: its headers, its handler and any decompressor.
+const VISITOR_CALL_BYTES: usize = 64 << 10;
 
 /// Tracks all incoming connections of a node and enforces their limits.
 #[derive(Debug)]
@@ -48,6 +56,8 @@ pub struct ConnectionLimiter {
     /// The total size of incomplete requests in bytes.
     request_bytes: AtomicU64,
     responses: Mutex<ResponseBuffers<ConnectionState>>,
+    /// Locked after `state`.
+    visitors: Mutex<VisitorBudget<Arc<ConnectionState>>>,
 }
 
 #[derive(Debug, Default)]
@@ -65,6 +75,7 @@ pub struct ConnectionState {
     /// The logical time at which a call last began or ended.
     last_call: AtomicU64,
     is_neighbor: AtomicBool,
+    is_visitor: AtomicBool,
     /// The size of this connection's incomplete requests in bytes.
     request_bytes: AtomicU64,
     is_evicted: AtomicBool,
@@ -91,6 +102,8 @@ pub struct ConnectionLease(Arc<Lease>);
 struct Lease {
     limiter: Arc<ConnectionLimiter>,
     host: IpAddr,
+    /// The logical time at which the connection was admitted.
+    arrival: u64,
     connection: Arc<ConnectionState>,
 }
 
@@ -101,7 +114,9 @@ impl ConnectionLimiter {
         let request_bytes = AtomicU64::new(0);
         let state = Mutex::default();
         let responses = Mutex::default();
-        Arc::new(ConnectionLimiter { max_connections: max.max(1), state, logical_clock, request_bytes, responses })
+        let visitors = Mutex::new(VisitorBudget::new(memory::scaled(VISITOR_BYTES_MAX)));
+        let max_connections = max.max(1);
+        Arc::new(ConnectionLimiter { max_connections, state, logical_clock, request_bytes, responses, visitors })
     }
 
     /// Admits a connection from `host`, evicting another if necessary. Returns `None` if the limit is reached and no
@@ -109,23 +124,25 @@ impl ConnectionLimiter {
     pub fn try_acquire(self: &Arc<Self>, host: IpAddr) -> Option<ConnectionLease> {
         let host = host_key(host);
         let connection = Arc::new(ConnectionState::default());
-        connection.last_call.store(self.tick(), Ordering::Relaxed);
+        let arrival = self.tick();
+        connection.last_call.store(arrival, Ordering::Relaxed);
         let mut state = self.state.lock();
-        if state.count >= self.max_connections {
+        // A chosen visitor may have lost its slot already.
+        while state.count >= self.max_connections {
             if !std::mem::replace(&mut state.has_warned_full, true) {
                 tracing::warn!(
                     connections = self.max_connections,
                     "connection limit reached; closing idle connections to admit new ones"
                 );
             }
-            let (victim_host, victim) = state.choose_victim(host)?;
+            let (victim_host, victim) = self.take_visitor().or_else(|| state.choose_victim(host))?;
             state.remove(victim_host, &victim);
             victim.evict();
         }
         state.count += 1;
         state.by_host.entry(host).or_default().push(Arc::clone(&connection));
         drop(state);
-        Some(ConnectionLease(Arc::new(Lease { limiter: Arc::clone(self), host, connection })))
+        Some(ConnectionLease(Arc::new(Lease { limiter: Arc::clone(self), host, arrival, connection })))
     }
 
     /// Closes the connections of stalled clients while too many response bytes are buffered. Call this several times
@@ -139,6 +156,15 @@ impl ConnectionLimiter {
             );
         }
         overdue.iter().for_each(|connection| connection.evict());
+    }
+
+    /// Chooses a visitor to evict, with its host, unless they are so few that they may all be about to authenticate.
+    fn take_visitor(&self) -> Option<(IpAddr, Arc<ConnectionState>)> {
+        let mut visitors = self.visitors.lock();
+        if visitors.count() <= self.max_connections / 4 {
+            return None;
+        }
+        visitors.take_victim().map(|visitor| (visitor.host, visitor.connection))
     }
 
     fn tick(&self) -> u64 {
@@ -176,6 +202,7 @@ impl ConnectionTable {
 
 impl Drop for Lease {
     fn drop(&mut self) {
+        self.limiter.visitors.lock().remove(self.arrival);
         let mut state = self.limiter.state.lock();
         // An evicted connection has already been removed.
         state.remove(self.host, &self.connection);
@@ -204,6 +231,35 @@ impl ConnectionLease {
         &self.0.connection.writes
     }
 
+    /// Makes the connection a visitor. Call it once, before any charge.
+    pub(crate) fn begin_visit(&self) {
+        let Lease { limiter, host, arrival, connection } = &*self.0;
+        limiter.visitors.lock().insert(*arrival, *host, Arc::clone(connection));
+        connection.is_visitor.store(true, Ordering::Relaxed);
+    }
+
+    /// Takes the connection out of the visitors' budget, because its client has proved a permission.
+    pub fn mark_authorized(&self) {
+        if self.0.connection.is_visitor.swap(false, Ordering::Relaxed) {
+            self.0.limiter.visitors.lock().remove(self.0.arrival);
+        }
+    }
+
+    pub(crate) fn is_visitor(&self) -> bool {
+        self.0.connection.is_visitor.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn is_idle(&self) -> bool {
+        self.0.connection.is_idle()
+    }
+
+    /// Charges `bytes` to the visitors' budget, if this is a visitor. That may evict any of them, including this one.
+    pub(crate) fn charge_visitor(&self, bytes: usize) -> VisitorCharge {
+        let mut charge = VisitorCharge { lease: self.clone(), bytes: 0 };
+        charge.resize(bytes);
+        charge
+    }
+
     /// Marks this as a neighbor's connection, which is never evicted.
     pub fn mark_neighbor(&self) {
         self.0.connection.is_neighbor.store(true, Ordering::Relaxed);
@@ -211,6 +267,7 @@ impl ConnectionLease {
 
     /// Stops counting the connection, which is then never evicted. The caller must apply a limit of its own.
     pub fn release_slot(&self) {
+        self.mark_authorized();
         self.0.limiter.state.lock().remove(self.0.host, &self.0.connection);
     }
 
@@ -241,7 +298,7 @@ impl ConnectionLease {
     pub fn begin_call(&self) -> CallGuard {
         self.0.connection.active_calls.fetch_add(1, Ordering::Relaxed);
         self.record_activity();
-        CallGuard(self.clone())
+        CallGuard(self.charge_visitor(VISITOR_CALL_BYTES))
     }
 
     fn record_activity(&self) {
@@ -249,13 +306,39 @@ impl ConnectionLease {
     }
 }
 
+/// A part of the visitors' budget, which is released when it is dropped.
+pub(crate) struct VisitorCharge {
+    lease: ConnectionLease,
+    bytes: usize,
+}
+
+impl VisitorCharge {
+    /// Changes the charge to `bytes`, and evicts visitors until all fit the budget.
+    pub(crate) fn resize(&mut self, bytes: usize) {
+        if bytes == self.bytes || !self.lease.is_visitor() {
+            return;
+        }
+        let victims = self.lease.0.limiter.visitors.lock().resize(self.lease.0.arrival, self.bytes, bytes);
+        self.bytes = bytes;
+        for victim in victims {
+            victim.connection.evict();
+        }
+    }
+}
+
+impl Drop for VisitorCharge {
+    fn drop(&mut self) {
+        self.resize(0);
+    }
+}
+
 /// Keeps a connection marked as busy while a call is in progress.
-pub struct CallGuard(ConnectionLease);
+pub struct CallGuard(VisitorCharge);
 
 impl Drop for CallGuard {
     fn drop(&mut self) {
-        self.0.0.connection.active_calls.fetch_sub(1, Ordering::Relaxed);
-        self.0.record_activity();
+        self.0.lease.0.connection.active_calls.fetch_sub(1, Ordering::Relaxed);
+        self.0.lease.record_activity();
     }
 }
 
@@ -329,6 +412,20 @@ mod tests {
             "host 1 has three connections, fewer than twice the two that host 2 would have"
         );
         drop(calls);
+    }
+
+    #[test]
+    fn visitors_displace_only_each_other() {
+        let limiter = ConnectionLimiter::new(3);
+        let leases = [1, 1, 1].map(|number| limiter.try_acquire(host(number)).unwrap());
+        leases.iter().for_each(ConnectionLease::begin_visit);
+        leases[0].mark_authorized();
+        let _calls = [leases[1].begin_call(), leases[2].begin_call()];
+        assert!(limiter.try_acquire(host(1)).is_some(), "a busy visitor of the same host makes room");
+        let _charges = leases.each_ref().map(|lease| lease.charge_visitor(VISITOR_BYTES_MAX - VISITOR_CALL_BYTES));
+        assert_eq!(leases.each_ref().map(is_evicted), [false, true, false]);
+        leases[2].charge_visitor(1);
+        assert_eq!(leases.each_ref().map(is_evicted), [false, true, true]);
     }
 
     #[test]

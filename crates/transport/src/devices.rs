@@ -53,6 +53,8 @@ pub struct NewDevice {
     pub mapping: Option<String>,
     pub table: Option<String>,
     pub team: Option<String>,
+    /// The name of the site, which may be any text. Its ID is the name of the device.
+    pub site_name: Option<String>,
     pub position: Option<String>,
     pub status: Option<String>,
     pub gateway: bool,
@@ -65,8 +67,8 @@ pub struct NewDevice {
 pub struct DeviceReply {
     /// The devices with a valid token, ordered by name.
     pub devices: Vec<DeviceStatus>,
-    /// The name and the title of each built-in kind.
-    pub kinds: Vec<(String, String)>,
+    /// The built-in kinds.
+    pub kinds: Vec<DeviceKind>,
     /// The members whose writes and refusals are missing.
     pub unreachable: Vec<NodeId>,
     /// The settings to enter in a new device, including its secret.
@@ -86,6 +88,18 @@ impl DeviceReply {
         }
         all
     }
+}
+
+/// A built-in kind of device, with the properties that decide which settings apply to it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeviceKind {
+    pub name: String,
+    pub title: String,
+    /// The default topic filter, if it can publish to an MQTT broker.
+    pub topic: Option<String>,
+    /// Whether it usually forwards many sensors.
+    pub is_gateway: bool,
+    pub sends_position: bool,
 }
 
 /// A device, and what the nodes have received from it since they started.

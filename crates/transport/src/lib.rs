@@ -50,8 +50,10 @@ pub mod grpc_status;
 pub mod lines;
 pub mod listener;
 pub mod members;
+mod metered_socket;
 pub mod node_connection;
 pub mod objects;
+pub mod people;
 pub mod principal;
 pub mod public_tls;
 pub mod received_writes;
@@ -63,6 +65,8 @@ pub mod statement_outcome;
 pub mod tables;
 pub mod tls;
 pub mod unix_sockets;
+mod visitor_budget;
+pub mod x509;
 
 /// The maximum size of a message between nodes. Zones are sent in parts of about 1 MiB, but a row cannot be split, and
 /// one with six strings of the maximum length takes 6 MiB.

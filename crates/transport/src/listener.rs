@@ -23,8 +23,9 @@ use tokio::net::{TcpListener, TcpStream, lookup_host};
 use tokio::time::{Sleep, sleep};
 
 use crate::coalescing::CoalescingStream;
-use crate::connection_limiter::ConnectionLimiter;
+use crate::connection_limiter::{ConnectionLease, ConnectionLimiter};
 use crate::connector::{Connection, Incoming, Tcp, configure_socket};
+use crate::metered_socket::{MeteredSocket, PLAIN_CONNECTION_BYTES, TLS_CONNECTION_BYTES};
 
 /// The timeout for the connection preface. It arrives in the first packet, so this only allows for slow networks and
 /// busy hosts. A longer timeout lets silent connections hold descriptors longer.
@@ -72,7 +73,7 @@ impl Listener for Tcp {
     ) -> BoxFuture<'static, io::Result<(SocketAddr, Incoming)>> {
         Box::pin(async move {
             let listener = bind(&address).await?;
-            Ok((listener.local_addr()?, tcp_incoming(listener, limiter)))
+            Ok((listener.local_addr()?, tcp_incoming(listener, limiter, PLAIN_CONNECTION_BYTES, |socket| socket)))
         })
     }
 }
@@ -116,14 +117,20 @@ pub(super) fn bind_dual_stack(socket: &socket2::Socket, address: SocketAddr) -> 
     socket.bind(&address.into())
 }
 
-/// Returns the listener's connections with Nagle's algorithm disabled. tonic's own setting does not apply to a listener
-/// supplied by the caller.
-pub fn tcp_incoming(listener: TcpListener, limiter: Arc<ConnectionLimiter>) -> Incoming {
-    admit_connections(accept_tcp(listener), limiter)
+/// Returns the HTTP connections that `limiter` admits. `wrap` may add TLS, and each costs `base_bytes` while it is silent.
+pub(super) fn tcp_incoming<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
+    listener: TcpListener,
+    limiter: Arc<ConnectionLimiter>,
+    base_bytes: usize,
+    wrap: impl Fn(MeteredSocket) -> S + Send + 'static,
+) -> Incoming {
+    admit(accept_tcp(listener), limiter, move |stream, lease| {
+        http_connection(wrap(MeteredSocket::new(stream, lease, base_bytes)))
+    })
 }
 
-/// Accepts connections and sets their socket options.
-pub(super) fn accept_tcp(listener: TcpListener) -> impl Stream<Item = io::Result<(TcpStream, SocketAddr)>> {
+/// Accepts connections and sets their socket options. tonic's own do not apply to a listener supplied by the caller.
+fn accept_tcp(listener: TcpListener) -> impl Stream<Item = io::Result<(TcpStream, SocketAddr)>> {
     let accepted = stream::poll_fn(move |cx| listener.poll_accept(cx).map(Some));
     let configure = |accepted: io::Result<(TcpStream, SocketAddr)>| {
         let (stream, address) = accepted?;
@@ -140,23 +147,33 @@ pub fn admit_connections<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
     accepted: impl Stream<Item = io::Result<(S, SocketAddr)>> + Unpin + Send + 'static,
     limiter: Arc<ConnectionLimiter>,
 ) -> Incoming {
+    admit(accepted, limiter, |stream, _| http_connection(stream))
+}
+
+fn admit<S: Send + 'static>(
+    accepted: impl Stream<Item = io::Result<(S, SocketAddr)>> + Unpin + Send + 'static,
+    limiter: Arc<ConnectionLimiter>,
+    connect: impl Fn(S, ConnectionLease) -> Connection + Send + 'static,
+) -> Incoming {
     let admitted = Backoff::new(accepted, ACCEPT_RETRY_DELAY).filter_map(move |(stream, address)| {
         let lease = limiter.try_acquire(address.ip());
-        let stream = HandshakeTimeout::new(CoalescingStream::new(stream), PREFACE_TIMEOUT, FIRST_REQUEST_TIMEOUT);
-        std::future::ready(lease.map(|lease| Ok(Connection::new(stream).with_caller(address, lease))))
+        std::future::ready(lease.map(|lease| Ok(connect(stream, lease.clone()).with_caller(address, lease))))
     });
     Box::pin(admitted)
+}
+
+fn http_connection(stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static) -> Connection {
+    Connection::new(HandshakeTimeout::new(CoalescingStream::new(stream), PREFACE_TIMEOUT, FIRST_REQUEST_TIMEOUT))
 }
 
 /// Listens on a TCP address for a protocol other than HTTP. The caller must limit the time of its handshake.
 pub async fn listen_raw(address: &str, limiter: Arc<ConnectionLimiter>) -> io::Result<(SocketAddr, Incoming)> {
     let listener = bind(address).await?;
     let bound = listener.local_addr()?;
-    let admitted = Backoff::new(accept_tcp(listener), ACCEPT_RETRY_DELAY).filter_map(move |(stream, address)| {
-        let lease = limiter.try_acquire(address.ip());
-        std::future::ready(lease.map(|lease| Ok(Connection::new(stream).with_caller(address, lease))))
+    let incoming = admit(accept_tcp(listener), limiter, |stream, lease| {
+        Connection::new(MeteredSocket::new(stream, lease, TLS_CONNECTION_BYTES))
     });
-    Ok((bound, Box::pin(admitted)))
+    Ok((bound, incoming))
 }
 
 /// Yields the successful items of a stream and pauses after each error. An error never ends the stream.

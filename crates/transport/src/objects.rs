@@ -2,15 +2,18 @@
 
 use futures::future::BoxFuture;
 use overlay_cluster::alerts::{AlertRule, Instance};
-use overlay_cluster::jobs::{JobSpec, Progress};
+use overlay_cluster::jobs::{BackupTask, JobSpec, Progress};
+use overlay_cluster::notifications::NotificationSettings;
 use overlay_cluster::publications::Publication;
 use overlay_cluster::tables::ChangeId;
 use overlay_cluster::tokens::AccessRole;
 use overlay_core::air_index::AirIndex;
 use overlay_core::api::failure::Failure;
+use overlay_core::api::problem::Problem;
 use serde::{Deserialize, Serialize};
 
 use crate::devices::{DeviceReply, DeviceRequest};
+use crate::people::{PeopleReply, PeopleRequest};
 use crate::principal::Principal;
 
 /// Manages alerts and publications on the Leader.
@@ -37,15 +40,22 @@ pub enum ObjectRequest {
     AddToNetwork { network: String, table: String },
     RemoveFromNetwork { network: String, table: String },
     Devices(DeviceRequest),
+    People(PeopleRequest),
+    Notifications(NotificationRequest),
     ListJobs,
     AddJob(JobSpec),
     RemoveJob { name: String },
+    BackUpNow,
 }
 
 /// The definition of an alert as a user gives it: `sql`, or `table` with one of the templates.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct NewAlert {
+    /// The text that people see instead of the name.
+    pub title: Option<String>,
+    /// Whether to keep the destination of the replaced alert, which responses do not reveal, instead of `webhook`.
+    pub keeps_webhook: bool,
     pub sql: Option<String>,
     /// The table of a template. With `sql`, the only table that must be fresh.
     pub table: Option<String>,
@@ -76,12 +86,39 @@ pub struct Objects {
     /// Empty unless the request was about devices.
     #[serde(default)]
     pub devices: DeviceReply,
+    /// Empty unless the request was about people.
+    #[serde(default)]
+    pub people: PeopleReply,
     /// Present if the request was to test an alert.
     #[serde(default)]
     pub test: Option<TestDelivery>,
+    /// Present if the request was about notifications.
+    #[serde(default)]
+    pub notifications: Option<NotificationStatus>,
 }
 
-/// The outcome of posting a test message to a webhook.
+/// A request about the settings for messages. It needs the role admin.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum NotificationRequest {
+    Show,
+    Set(NotificationSettings),
+    Test,
+}
+
+/// The settings for messages, and how they work on the Leader.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NotificationStatus {
+    /// Has only the origins of the URLs, and no password.
+    pub settings: NotificationSettings,
+    pub problems: Vec<Problem>,
+    /// Describes each destination to which the last delivery failed.
+    pub errors: Vec<String>,
+    /// Empty unless the request was a test.
+    pub tests: Vec<TestDelivery>,
+}
+
+/// The outcome of sending a test message.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TestDelivery {
     /// Whether the response had a 2xx status.
@@ -143,6 +180,8 @@ pub struct JobStatus {
     pub task: String,
     /// The scheme, host and port of the job's URL.
     pub server: Option<String>,
+    /// The settings, if this is the scheduled backup.
+    pub backup: Option<BackupTask>,
     pub interval_s: u32,
     pub state: JobState,
     #[serde(flatten)]
@@ -153,19 +192,22 @@ pub struct JobStatus {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum JobState {
-    /// The first run has not ended.
+    /// The first run has not ended, or a backup is in progress.
     Pending,
     Ok,
     Failing,
 }
 
 impl Objects {
-    /// Hides the origins of the webhooks and the details of jobs, unless the caller is an administrator.
+    /// Hides the origins of the webhooks and the details of jobs from callers who may not manage them.
     pub fn restricted_for(mut self, caller: &Principal) -> Objects {
-        if caller.role() < AccessRole::Admin {
+        if !caller.may_tend() {
             self.alerts.iter_mut().flat_map(|alert| &mut alert.rule.webhook).for_each(|url| *url = "(hidden)".into());
+        }
+        if caller.role() < AccessRole::Admin {
             for job in &mut self.jobs {
                 job.server = None;
+                job.backup = None;
                 job.progress.message = "(shown to administrators)".into();
             }
         }

@@ -22,6 +22,7 @@ use crate::refusals::hide_parameters;
 
 /// The sender of a request, as [`crate::access_control`] has identified it.
 #[derive(Debug, Clone, Default, PartialEq)]
+#[allow(clippy::large_enum_variant, reason = "with TLS, nearly every principal is a token")]
 pub enum Principal {
     /// A caller without a valid credential. In a cluster with authentication, it reaches only public routes.
     #[default]
@@ -73,6 +74,16 @@ impl Principal {
     /// travels without TLS.
     pub fn may_read(&self) -> bool {
         self.role() != AccessRole::Append
+    }
+
+    /// Returns whether the principal may change flags, sites, calibrations and alerts.
+    pub fn may_annotate(&self) -> bool {
+        self.role() >= AccessRole::Caretaker
+    }
+
+    /// Returns whether the principal may manage devices, public pages and webhooks.
+    pub fn may_tend(&self) -> bool {
+        self.role().satisfies(AccessRole::Caretaker) && !self.is_restricted()
     }
 
     /// Fails with `FORBIDDEN`, and logs that, unless the principal may read rows.
@@ -127,7 +138,7 @@ impl Principal {
     /// Permits a statement to write on the principal's behalf, and logs that. Keeps its change id, if it has one.
     ///
     /// # Errors
-    /// `CLUSTER_KEY` or `FORBIDDEN` unless the principal has the role `write`. The Leader checks the table.
+    /// `CLUSTER_KEY` or `FORBIDDEN` unless the principal has at least the role `caretaker`. The Leader checks the table.
     pub fn permit_write(&self, mut spec: QuerySpec) -> Result<QuerySpec, Failure> {
         let action = format!("run {}", spec.kind.as_write().and_then(write_verb).unwrap_or("a write"));
         let request = spec.write.get_or_insert_default();
@@ -135,7 +146,7 @@ impl Principal {
             Principal::Anonymous => {
                 return Err(Failure::new(Reason::ClusterKey, format!("the cluster key is required to {action}")));
             }
-            Principal::Token(_) if self.role() < AccessRole::Write => return Err(self.deny(&action)),
+            Principal::Token(_) if !self.may_annotate() => return Err(self.deny(&action)),
             Principal::Token(token) => request.token_hash = Some(token.hash.clone()),
             // The node that forwards the statement has logged its caller.
             Principal::Operator if request.token_hash.is_some() => return Ok(spec),

@@ -98,7 +98,7 @@ impl Refusals {
     /// Returns this node's report at the Unix time `now`. Of several tokens with one name, it describes the newest.
     pub fn report(&self, tokens: &TokenTable, now: Duration) -> WriteReport {
         let mut tokens = tokens.to_vec();
-        tokens.retain(|token| token.role >= AccessRole::Append);
+        tokens.retain(|token| token.role >= AccessRole::Append && token.person.is_none());
         tokens.sort_by_key(|token| (token.created_s, !token.is_revoked));
         let state = self.state.lock();
         let mut by_name = BTreeMap::new();

@@ -439,7 +439,7 @@ pub trait TableService: Send + Sync + 'static {
     /// The logs of the caller's tables are flushed for that; if one cannot be, the failure is `NOT_HELD`.
     fn confirm_current<'a>(&'a self, caller: &'a Principal) -> BoxFuture<'a, Result<(), Failure>>;
 
-    /// Returns the configured and imported tables with their names, including removed ones that have a history.
+    /// Returns the configured and imported tables with their names, including removed ones.
     fn list(&self) -> BoxFuture<'_, Result<Vec<(String, TableEntry)>, Failure>>;
 
     /// Returns the partitions that must be uploaded, each with the number of bytes already received.

@@ -190,7 +190,7 @@ impl TableConnection {
     }
 
     /// Lists the tables. `require_current` fails with `NOT_THE_LEADER` or `NO_MAJORITY` if the list may be stale.
-    /// `with_history` includes the histories, and the removed tables that have one.
+    /// `with_history` includes the histories, and the removed tables.
     pub async fn list_with(
         &self,
         require_current: bool,

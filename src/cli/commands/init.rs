@@ -17,9 +17,10 @@ use overlay_host::files::{self, Access};
 use overlay_host::os;
 use overlay_host::shell::{self, Shell};
 use overlay_runtime::key_file;
+use overlay_transport::people::{NewInvitation, OWNER};
 
 use super::acme::{self, AcmeArgs};
-use super::{tls, token, up};
+use super::{invite, tls, token, up};
 use crate::cli::access::console_url;
 use crate::cli::arguments::{GlobalArgs, OverrideArgs};
 use crate::cli::error::{CliError, Exit};
@@ -111,7 +112,7 @@ pub fn run(global_args: &GlobalArgs, arguments: InitArgs) -> Result<Exit, CliErr
 "#
     );
     let mut started = Vec::new();
-    let target = create(&config, &host, &tables, has_low_port, &mut started).inspect_err(|_| {
+    let (target, fragment) = create(&config, &host, &tables, has_low_port, &mut started).inspect_err(|_| {
         spawn::kill_all(&mut started);
         // None of these existed before. A remainder would make the next attempt fail.
         let _ = fs::remove_dir_all(STATE_DIR);
@@ -121,18 +122,18 @@ pub fn run(global_args: &GlobalArgs, arguments: InitArgs) -> Result<Exit, CliErr
     })?;
     let ordered = acme::wait_for_certificate(&target.config);
     let public_url = ordered.as_ref().ok().and_then(|url| url.as_deref());
-    print_next_steps(public_url, &address, &join_host_port(&host, device_port), &tables);
+    print_next_steps(public_url, &fragment, &address, &join_host_port(&host, device_port), &tables);
     ordered.map(|_| Exit::OK)
 }
 
-/// Creates all files, and adds the node's process to `started`.
+/// Creates all files, and adds the node's process to `started`. Also returns the fragment of the owner's invitation.
 fn create(
     config: &str,
     host: &str,
     tables: &TableScope,
     has_low_port: bool,
     started: &mut Vec<NodeProcess>,
-) -> Result<Target, CliError> {
+) -> Result<(Target, String), CliError> {
     fs::write(CONFIG_FILE, config).map_err(|error| write_error(CONFIG_FILE, &error))?;
     if let Some(user_id) = os::systemd_user_id() {
         systemd_unit(user_id, has_low_port)
@@ -149,7 +150,7 @@ fn create(
     let id = &target.config.leader().id;
     let runtime = target::io_runtime()?;
     started.push(spawn::start(&global_args, &overrides, &target, id, Lifetime::Detached)?);
-    runtime.block_on(async {
+    let fragment = runtime.block_on(async {
         up::wait_until_serving(&target, started, up::LOAD_WAIT_MAX).await?;
         let client = target.owner_client(id)?;
         for (file, name, role, tables) in [
@@ -161,22 +162,31 @@ fn create(
             created.map_err(|failure| CliError::from_failure(&failure, client.address()))?;
             write_secret(file, &secret).map_err(|error| write_error(file, &error))?;
         }
-        Ok::<(), CliError>(())
+        let owner = NewInvitation { name: OWNER.to_owned(), role: AccessRole::Admin, lifetime_s: None, team: None };
+        invite::create(&client, owner).await
     })?;
-    Ok(target)
+    Ok((target, fragment))
 }
 
-fn print_next_steps(public_url: Option<&str>, address: &str, device_address: &str, tables: &TableScope) {
+fn print_next_steps(
+    public_url: Option<&str>,
+    fragment: &str,
+    address: &str,
+    device_address: &str,
+    tables: &TableScope,
+) {
     println!("{NODE_ID} is running. Its configuration is {CONFIG_FILE}, and its data is in {STATE_DIR}.\n");
     let own_url = console_url(address, true);
     println!("console  {}", public_url.unwrap_or(&own_url));
-    println!("         Sign in with the token in {ADMIN_TOKEN_FILE}, or open the link of `overlay console`.");
     if public_url.is_some() {
         println!("         Browsers trust its certificate, and the node renews it.");
         println!("         If the name does not work inside this network, use {own_url}, where browsers warn.");
     } else {
         println!("         Browsers warn until they trust {STATE_DIR}/tls/ca.crt.");
     }
+    println!("sign in  {}{fragment}", public_url.unwrap_or(&own_url));
+    println!("         This link works once, within 7 days. Add other browsers and people under Settings.");
+    println!("         The token in {ADMIN_TOKEN_FILE} always signs you in.");
     println!("devices  http://{device_address}/write");
     println!("         InfluxDB line protocol, without TLS. The password or token is in {DEVICE_TOKEN_FILE}.");
     println!("         It may add rows to: {tables}");
@@ -186,6 +196,7 @@ fn print_next_steps(public_url: Option<&str>, address: &str, device_address: &st
     println!("try      {} -H {header} http://{device_address}/write {}", shell.curl(), shell.continuation());
     println!("           -d '{},sensor=garden pm25=12.5'", tables.names().first().map_or("air", String::as_str));
     println!("connect  overlay device add --help    (PurpleAir, AirGradient and others, each with its own token)");
+    println!("back up  overlay backup /media/usb/overlay --every 1d    (or in Settings; none is scheduled yet)");
     println!("stop     overlay down");
     println!("start    overlay up --detach");
     if os::systemd_user_id().is_some() {

@@ -31,7 +31,7 @@ pub enum TokenCommand {
         /// The team that is billed for the token's requests [default: the only team]
         #[arg(long)]
         team: Option<String>,
-        /// Permission level: read, append (only add rows), write (read and change tables) or admin
+        /// Permission level: read, append (only add rows), caretaker (tend sensors), write (read and change tables) or admin
         #[arg(long)]
         role: AccessRole,
         /// Restrict the token to these tables and views, which excludes administration [default: all tables]
@@ -101,7 +101,21 @@ pub(super) fn generate(
     let name = name.unwrap_or_else(|| format!("{role}-{hash:.8}"));
     let expires_s = lifetime.map(|lifetime| created_s + lifetime.as_secs());
     let team = team.into();
-    Ok((secret, AccessToken { is_revoked: false, hash, name, team, role, created_s, expires_s, tables, device: None }))
+    Ok((
+        secret,
+        AccessToken {
+            is_revoked: false,
+            hash,
+            name,
+            team,
+            role,
+            created_s,
+            expires_s,
+            tables,
+            device: None,
+            person: None,
+        },
+    ))
 }
 
 /// Returns the only team of the configuration. Without a configuration, assumes the default, which the Leader checks.
@@ -124,7 +138,8 @@ fn print_list(mut tokens: Vec<AccessToken>, format: Option<ListFormat>) -> Resul
         time.map(|time| time.format("%FT%TZ").to_string()).unwrap_or_default()
     };
     let rows = tokens.into_iter().map(|token| {
-        let state = token.invalid_state(os::unix_time().as_secs()).unwrap_or("valid").to_owned();
+        let valid = if token.is_invitation() { "invited" } else { "valid" };
+        let state = token.invalid_state(os::unix_time().as_secs()).unwrap_or(valid).to_owned();
         let expires = token.expires_s.map_or_else(|| "never".to_owned(), format_time);
         vec![
             token.name,
@@ -151,7 +166,7 @@ fn print_list(mut tokens: Vec<AccessToken>, format: Option<ListFormat>) -> Resul
     Ok(())
 }
 
-fn parse_lifetime(text: &str) -> Result<Duration, &'static str> {
+pub(super) fn parse_lifetime(text: &str) -> Result<Duration, &'static str> {
     let in_unit =
         |(unit, seconds): (char, u64)| Some(u64::from(text.strip_suffix(unit)?.parse::<u32>().ok()?) * seconds);
     let seconds = [('s', 1), ('m', 60), ('h', 3600), ('d', 86_400)].into_iter().find_map(in_unit);

@@ -126,7 +126,7 @@ async fn rejection_reason(channel: &Channel, path: &str) -> Option<String> {
 }
 
 fn needs_key(permission: Permission) -> bool {
-    matches!(permission, Permission::Append | Permission::Write | Permission::Admin | Permission::Peer)
+    !matches!(permission, Permission::Public | Permission::Status | Permission::Read | Permission::Join)
 }
 
 #[tokio::test]
@@ -207,15 +207,18 @@ async fn foreign_hosts_without_the_key_reach_only_public_paths() {
             let name = path.strip_prefix("/api/v1/").unwrap_or_default();
             let operation = name.strip_suffix("/{name}").unwrap_or_default();
             let reads = name.starts_with("quer")
-                || ["snapshot", "events", "tables", "history", "alerts"].contains(&name)
-                || ["parameters", "flags", "sites", "calibrations", "comparison"].contains(&operation);
+                || name == "own-invitation"
+                || ["snapshot", "events", "tables", "history", "alerts", "problems"].contains(&name)
+                || ["parameters", "flags", "sites", "calibrations", "comparison", "report"].contains(&operation);
             let needs_key =
                 "tables/{name} undo/{name} declare/{name} publish/{name} alerts/{name} session logs/{name} writes \
-                 cancel/{name} control faults load"
+                 cancel/{name} control faults load people"
                     .split(' ')
                     .any(|route| route == name)
                     || ["/write", "/api/v2/write", "/api/v3/write_lp", "/query"].contains(path)
                     || ["test-alert", "add-flag", "remove-flag", "edit-site"].contains(&operation)
+                    || ["calibrate", "use-channel", "note-repair", "preview"].contains(&operation)
+                    || ["backups", "back-up", "notifications", "notifications/test"].contains(&name)
                     || path.contains("/device");
             assert_eq!((is_rejected, reply.status == 401), (reads, needs_key), "{path}: {}", reply.status);
         }

@@ -86,14 +86,14 @@ pub async fn revoke(node: &NodeContext, name: &str) -> Result<(), Failure> {
 
 /// Waits until this node can write. Fails if another has led meanwhile, because the client may have repeated its request
 /// there, and the name may belong to another token by now.
-async fn ensure_not_replaced(node: &NodeContext) -> Result<(), Failure> {
+pub(super) async fn ensure_not_replaced(node: &NodeContext) -> Result<(), Failure> {
     let arrived_at = node.now();
     node.ensure_writable(OPERATION).await?;
     node.membership.check_led_since(arrived_at)
 }
 
 /// Applies a change and waits until a quorum has stored it and every reachable member has it.
-async fn replicate(node: &NodeContext, tokens: Vec<AccessToken>) -> Result<(), Failure> {
+pub(super) async fn replicate(node: &NodeContext, tokens: Vec<AccessToken>) -> Result<(), Failure> {
     node.membership.tokens().merge(tokens);
     node.membership.wait_until_durable().await.map(drop)
 }

@@ -69,6 +69,16 @@ pub fn check_upload_name(
     check_views_unaffected(node, catalog, caller, name)
 }
 
+/// Returns whether the caller is a caretaker, and the table holds flags, calibrations or site edits rather than readings.
+pub fn is_caretakers_table(caller: &Principal, name: &str, schema: &TableSchema) -> bool {
+    caller.role() == AccessRole::Caretaker && supporting::is_supporting(name, schema)
+}
+
+/// Returns whether the caller is a caretaker, and the new table is a supporting table with the standard schema.
+pub fn may_caretaker_create(caller: &Principal, name: &str, schema: &TableSchema) -> bool {
+    is_caretakers_table(caller, name, schema) && supporting::KINDS.iter().any(|kind| (kind.table)() == *schema)
+}
+
 /// Fails if a restricted token would revert a change of a view. An earlier query may have read more than the current one.
 pub fn check_undo(caller: &Principal, name: &str, entry: Option<&TableEntry>) -> Result<(), Failure> {
     let changes = entry.into_iter().flat_map(|entry| &entry.history.changes);

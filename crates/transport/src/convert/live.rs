@@ -11,7 +11,7 @@ use crate::wire;
 use crate::wire::log_call::Operation;
 
 message! { TableLog as wire::TableLog { id, opened_by, nodes, first_segment } }
-message! { ClosedLog as wire::ClosedLog { log, offset, is_gap, has_later_edits, deferred_s } }
+message! { ClosedLog as wire::ClosedLog { log, offset, is_gap, has_later_edits, deferred_s, lost_s, partition } }
 message! { LogCall as wire::LogCall { path, log, segment, operation } }
 message! { LogReply as wire::LogReply { segments, data } }
 message! {

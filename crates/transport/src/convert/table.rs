@@ -11,7 +11,7 @@ use overlay_cluster::tables::{
     KeyedUpload, LastChanges, Origin, Receipt, Retention, Source, Stamp, SupersededPartition, TableEntry,
     TablePartition, Truncation, TruncationReason, VersionDelta, VersionPatch, WriterId,
 };
-use overlay_cluster::tokens::{AccessRole, AccessToken};
+use overlay_cluster::tokens::{AccessRole, AccessToken, Person};
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::declaration::Declaration;
@@ -187,9 +187,10 @@ impl Wire<wire::Inventory> for (NodeId, Inventory) {
 }
 
 representation!(AccessRole as String, |role| role.to_string(), |name| name.parse().map_err(malformed));
+message! { Person as wire::Person { name, is_invitation } }
 message! { DeviceGrant as wire::DeviceGrant { table, site, mapping } }
 message! {
-    AccessToken as wire::AccessToken { hash, name, team, role, created_s, expires_s, is_revoked, tables, device }
+    AccessToken as wire::AccessToken { hash, name, team, role, created_s, expires_s, is_revoked, tables, device, person }
     checked by check_hash
 }
 
