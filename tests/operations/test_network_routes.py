@@ -71,3 +71,56 @@ def test_operations_have_the_permissions_of_their_caller(cluster):
     # The reader sees the added table only through the views.
     [parameter] = call(cluster, "parameters/air", reader)
     assert [scan["table"] for scan in parameter["scans"]] == ['"air_hourly"']
+
+
+def test_a_repair_ends_the_flags_of_a_failed_channel_and_stays_out_of_reports(cluster):
+    token = cluster.token("tender", "caretaker")
+    lines = [f"twin,sensor=roof pm25_a={5 + hour},pm25_b={300 + hour},pm10_a={9 + hour},pm10_b={400 + hour} {1717200000 + hour * 3600}" for hour in range(4)]
+    assert cluster.http(cluster.state("A"), "/write?precision=s", cluster.writer, "\n".join(lines))[0] == 204
+    values = [f"--value={size}_{channel}={size}:UG/M3" for size in ("pm25", "pm10") for channel in "ab"]
+    cluster.run("table", "declare", "twin", "--site=sensor", "--interval=1h", *values, "--channels=pm25_a,pm25_b", "--channels=pm10_a,pm10_b")
+    wait_until(lambda: sites(cluster, "twin", token) == ["roof"])
+
+    choice = {"site_id": "roof", "parameter": "PM2.5", "channel": "A", "from_utc": "2024-06-01T01:00Z"}
+    assert {rule["channel"] for rule in call(cluster, "use-channel/twin", token, choice)} == {"pm25_b", "pm10_b"}
+    wait_until(lambda: call(cluster, "flags/twin", token))
+    assert call(cluster, "use-channel/twin", token, choice) == []
+    assert call(cluster, "use-channel/air", token, choice | {"site_id": "park"}) == 400
+    assert call(cluster, "use-channel/twin", token, choice | {"channel": "B"}) == 400
+    assert call(cluster, "note-repair/twin", token, {"site_id": "roof", "note": "x" * 2001}) == 400
+    for repair in {"at": "2024-06-01T00:30Z"}, {"keeps_flags": True, "note": "x" * 2000}:
+        assert call(cluster, "note-repair/twin", token, {"site_id": "roof", "note": "spider", **repair}) == {"ended_flags": 0}
+    assert "ended 2 flags" in cluster.run("flag", "twin", "--site=roof", "--repaired", "--reason=spider", "--from=2024-06-01T03:00Z")
+    used = cluster.run("sql", "-q", "--format=csv", "SELECT value::int AS v FROM twin_checked WHERE parameter = 'PM2.5' AND value IS NOT NULL ORDER BY utc")
+    assert used.split() == ["v", "6", "7"]
+
+    report = call(cluster, "report/twin?parameter=pm25&month=2024-06", token)["html"]
+    assert "channel B failed" in report and "spider" not in report
+    status, text = cluster.http(cluster.state("C"), "/api/v1/report/twin?parameter=pm25&month=2020-01", token)
+    assert status == 400 and "2024-06" in text and "--month" not in text
+
+
+def test_a_preview_publishes_nothing_and_a_title_is_limited(cluster):
+    token = cluster.token("editor", "caretaker")
+    reader = cluster.token("onlooker", "read")
+    for route in "preview", "calibrate", "use-channel", "note-repair":
+        assert [call(cluster, f"{route}/air", other, {"title": "Draft"}) for other in (None, reader)] == [401, 403]
+    assert call(cluster, "preview/air", token, {"title": "Draft"})["title"] == "Draft"
+    assert call(cluster, "public/air", None) == 404
+    assert not call(cluster, "publish/air", token)["is_published"]
+    assert call(cluster, "alerts/long", token, {"sql": "SELECT 1", "title": "x" * 200})[0]["title"] == "x" * 200
+    assert call(cluster, "alerts/long", token, {"sql": "SELECT 1", "title": "x" * 201}) == 400
+
+
+def test_retiring_a_private_site_keeps_its_past_out_of_reports(cluster):
+    token = cluster.writer
+    statuses = {"stays_hidden": ["private", "retired"], "shown_again": ["private", "outdoor", "retired"]}
+    lines = [f"past,sensor={site} pm25={5 + hour % 7} {1717200000 + hour * 3600}" for site in statuses for hour in range(24)]
+    assert cluster.http(cluster.state("A"), "/write?precision=s", token, "\n".join(lines))[0] == 204
+    cluster.run("table", "declare", "past", "--site=sensor", "--interval=1h", "--value=pm25=pm25:UG/M3")
+    for site, changes in statuses.items():
+        for day, status in enumerate(changes, 1):
+            cluster.run("site", "past", site, f"--status={status}", f"--from=2024-08-0{day}")
+    wait_until(lambda: {site["site_status"] for site in call(cluster, "sites/past", token)} == {"retired"})
+    report = call(cluster, "report/past?parameter=pm25&month=2024-06", token)["html"]
+    assert [site for site in statuses if site in report] == ["shown_again"]

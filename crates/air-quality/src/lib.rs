@@ -8,6 +8,7 @@
 //! - `views` computes its sites, hours, days, present index and health.
 //! - [`reserved_names`] recognizes the names of views and supporting tables, which devices may not take.
 //! - [`operations`] declares, flags, edits sites, calibrates and reports, for the commands and the console alike.
+//! - [`html`] renders their reports.
 //! - [`monitoring`] has the statements and the wording of alerts and public pages.
 //! - [`feeds`] converts the responses of publishers' services.
 //! - `import_select` evaluates the statements of presets for the importer.
@@ -18,6 +19,7 @@
 
 pub mod feeds;
 mod functions;
+pub mod html;
 mod import_select;
 pub mod model;
 pub mod monitoring;

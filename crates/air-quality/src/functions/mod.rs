@@ -119,6 +119,7 @@ pub fn functions() -> Vec<Arc<ScalarUDF>> {
             convert_unit,
         ),
         function("can_be_stuck(parameter, value, unit)", READING, Boolean, can_be_stuck),
+        function("skip_lost(number)", &[Number], Boolean, |args| each_row::<BooleanArray, _>(args, |_| Ok(Some(true)))),
         function("parameter_name(text)", &[Name], Utf8, |args| {
             map_strings::<StringArray, _>(args, shared_parameter_name)
         }),

@@ -97,7 +97,9 @@ impl<'a> SqlLayout<'a> {
 
     /// Returns the query of the [readings](Self::readings) of one site.
     pub fn readings_of(&self, site: &str) -> String {
-        self.readings(&self.table, &format!("{} = {}", self.site_id, literal(site)))
+        // Old damage must not keep a site from being flagged.
+        let SqlLayout { table, site_id, time, .. } = self;
+        self.readings(table, &format!("{site_id} = {} AND skip_lost(to_unixtime({time}))", literal(site)))
     }
 
     /// Returns the query of the readings of the `selected` rows of `table`: `source`, `site_id`, `start_s` in Unix seconds,

@@ -157,7 +157,8 @@ fn headline(rule: &AlertRule, notification: &Notification, purpose: Purpose) -> 
         let time_zone = instances.iter().find_map(|instance| instance.row.time_zone.as_deref());
         counts.push(format!("at {}", local_time(notification.at as i64, time_zone)));
     }
-    format!("{mark}{}{condition}: {}", rule.name, counts.join(", "))
+    let name = rule.title.as_deref().map_or_else(|| rule.name.clone(), harmless);
+    format!("{mark}{name}{condition}: {}", counts.join(", "))
 }
 
 /// Appends as many lines as fit before the byte `end`, and the number of the others.
@@ -315,7 +316,8 @@ fn local_time(unix_ms: i64, time_zone: Option<&str>) -> String {
     time.with_timezone(&time_zone.rules()).format("%Y-%m-%d %H:%M %Z").to_string()
 }
 
-fn duration(seconds: u64) -> String {
+/// Formats a duration, as in `2 h 5 min`.
+pub fn duration(seconds: u64) -> String {
     let hours = seconds / 3600;
     let minutes = seconds / 60 % 60;
     match (hours, minutes) {
@@ -383,6 +385,7 @@ mod tests {
     fn rule(template: Option<Template>) -> AlertRule {
         AlertRule {
             name: "watch".to_owned(),
+            title: None,
             sql: String::new(),
             interval_s: 60,
             table: None,

@@ -130,7 +130,7 @@ fn high_aqi(table: &str, index: AirIndex, lowest: u32, firing: &[Instance]) -> R
     {
         return Err(MonitoringError::UnreachableIndex { label: index.scale().label, lowest, highest });
     }
-    let mut condition = format!("aqi >= {lowest} OR (warning = 'rising' AND warning_aqi >= {lowest})");
+    let mut condition = reaches(lowest);
     let (rated, unrated): (Vec<_>, Vec<_>) = firing.iter().partition(|it| alert_text::has_fresh_index(&it.row));
     let name = literal(index.scale().name);
     let raised = format!("hourly_index({name}, parameter, greatest(value, latest) / {HYSTERESIS}, unit)");
@@ -155,6 +155,33 @@ WHERE ({condition}) AND {is_ambient_hour} AND is_ambient IS NOT FALSE",
     ))
 }
 
+/// Returns the condition under which an instance of a high index starts.
+fn reaches(lowest: u32) -> String {
+    format!("aqi >= {lowest} OR (warning = 'rising' AND warning_aqi >= {lowest})")
+}
+
+/// Returns a statement that has a row only if the check of `rule` passes and no instance starts. It reads one view,
+/// where the rule's own statements read three. Only a rule for a high index has one.
+pub fn all_clear(rule: &AlertRule) -> Option<String> {
+    let Some(Template::Aqi { index, lowest }) = rule.template else { return None };
+    // No index rates PM1, which is a third of the work for most sensors.
+    Some(format!(
+        "SELECT 1 AS is_clear FROM {} WHERE parameter <> 'PM1'
+HAVING count(aqi) FILTER (WHERE last_utc >= now() - INTERVAL '{} hours') > 0
+  AND count(CASE WHEN ({}) AND {} THEN 1 END) = 0",
+        bridged(rule.table.as_deref()?, index, ALERT_HOURS),
+        recent_hours(rule.stale_after_s),
+        reaches(lowest),
+        has_status("site_status", SiteStatus::is_ambient),
+    ))
+}
+
+/// Returns the age in hours up to which an index is recent.
+fn recent_hours(stale_after_s: u32) -> u32 {
+    // An hour is dated by its start.
+    if stale_after_s == 0 { ALERT_HOURS } else { stale_after_s.div_ceil(3600) + 1 }
+}
+
 /// Returns the condition that a row has the site and the parameter of one of `instances`, unless none has those labels.
 fn is_one_of(instances: &[&Instance]) -> Option<String> {
     let mut keys = Vec::new();
@@ -171,8 +198,7 @@ fn is_one_of(instances: &[&Instance]) -> Option<String> {
 
 /// Selects a `problem` unless some site has an index from the last `seconds`, or from the last day if that is 0.
 fn missing_aqi(table: &str, index: AirIndex, seconds: u32) -> String {
-    // An hour is dated by its start.
-    let hours = if seconds == 0 { ALERT_HOURS } else { seconds.div_ceil(3600) + 1 };
+    let hours = recent_hours(seconds);
     let problem = format!("no site has a recent {}; see the column status of {table}_current", index.scale().label);
     format!(
         "SELECT {} AS problem FROM {}
@@ -320,6 +346,7 @@ mod tests {
         let template = Template::Silent { seconds: 1800 };
         let stored = AlertRule {
             name: "test".to_owned(),
+            title: None,
             sql: "SELECT 1".to_owned(),
             interval_s: 60,
             table: Some("air".to_owned()),

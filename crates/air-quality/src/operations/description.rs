@@ -10,7 +10,6 @@ use overlay_air_rules::silence::{
 };
 use overlay_air_rules::site_status::SiteStatus;
 use overlay_air_rules::units::{Unit, units_of};
-use overlay_cluster::publications::Publication;
 use overlay_core::air_index::AirIndex;
 use overlay_core::aqi::Parameter;
 use overlay_core::supporting::KINDS;
@@ -108,7 +107,6 @@ pub fn rules() -> Value {
         },
         "fresh_max_ms": i64::from(AGENCY_STALE_HOURS) * HOUR_S * 1000,
         "clock_lead_max_ms": CLOCK_LEAD_MAX_S * 1000,
-        "grid_m": Publication::current_or_default(Vec::new(), "").grid_m,
         "health_interval_s": ALERT_INTERVAL_S,
     })
 }

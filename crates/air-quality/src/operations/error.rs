@@ -66,6 +66,12 @@ pub enum OperationError {
     EmptyRange { from: String, to: String },
     #[error("site {site:?} has no channel {channel:?}; its channels are {}", .known.join(", "))]
     UnknownChannel { site: String, channel: String, known: Vec<String> },
+    #[error("site {site:?} has only one channel for {parameter}; exclude its readings instead")]
+    OneChannel { site: String, parameter: String },
+    #[error("that channel of site {0:?} is flagged, so none would be left; first note a repair, or remove the flag")]
+    FlaggedChannel(String),
+    #[error("the note has {bytes} bytes, and the limit is {max}; shorten it")]
+    LongNote { bytes: usize, max: usize },
     #[error("no rule has these values; list the rules with `overlay flag {0}`")]
     NoSuchRule(String),
     #[error("{0} has {max} rules, which is the limit; remove or join some", max = flags::RULES_MAX)]
@@ -152,6 +158,41 @@ pub enum PositionError {
     OutOfRange,
     #[error("0,0 stands for an unknown position")]
     Origin,
+}
+
+impl OperationError {
+    /// Converts the error for the console and other clients of HTTP, whose remedies are no commands or options.
+    pub fn without_commands(self) -> Failure {
+        let message = match &self {
+            Self::UnknownTable(table) => format!("table {table:?} does not exist"),
+            Self::UnknownSite { table, site } => format!("table {table} has no site {site:?} with readings"),
+            Self::EmptyRange { from, to } => format!("the end, {to}, must be later than the start, {from}"),
+            Self::NoSuchRule(_) => "no rule has these values; someone may have removed it".to_owned(),
+            Self::NoHumidity(site) => {
+                format!("site {site} has no usable humidity in these hours; calibrate without it")
+            }
+            Self::TooManyHours { site, max } => {
+                format!("site {site} has more than {max} hours; choose a shorter period")
+            }
+            Self::NoReference { .. } | Self::Incomparable { reason: CompareError::TooFewPairs { .. }, .. } => format!(
+                "a calibration needs {} hours in which the sensor and the reference both have a value; choose a longer \
+                 period or another reference",
+                2 * PAIRS_MIN
+            ),
+            Self::EmptyMonth { table, parameter, month, months, .. } => {
+                let mut text = format!("{table} has no readings of {parameter} in {month}");
+                if !months.is_empty() {
+                    text += &format!("; choose a month with readings: {}", month::enumerate(months));
+                }
+                text
+            }
+            Self::NoOutdoorSites { parameter, month, .. } => {
+                format!("no public outdoor site measured {parameter} in {month}; check the statuses of the sites")
+            }
+            _ => return self.into(),
+        };
+        Failure::new(Reason::InvalidQuery, message)
+    }
 }
 
 impl From<OperationError> for Failure {

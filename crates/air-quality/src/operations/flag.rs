@@ -18,8 +18,11 @@ use super::tables::{SupportingTable, Tables};
 use crate::model::sql_layout::is_in_range;
 use crate::sql_text::{identifier, literal};
 
+/// The action of a row that notes a repair. Its range is empty, so it excludes no reading.
+pub const REPAIR: &str = "repair";
+
 /// A rule, or the values that rules must have to be listed or removed.
-#[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Rule {
     /// [`Rule::resolve`] also accepts a name.
@@ -33,7 +36,7 @@ pub struct Rule {
     pub reason: Option<String>,
     /// A `variant` or a `monitor_id`.
     pub channel: Option<String>,
-    /// [`flags::CONFIRM`], or `None` to exclude the readings.
+    /// [`flags::CONFIRM`], [`REPAIR`], or `None` to exclude the readings.
     pub action: Option<String>,
 }
 
@@ -59,10 +62,10 @@ const COLUMNS: [&str; 7] = ["site_id", "parameter", "from_utc", "to_utc", "reaso
 
 /// The readings of a site that have one parameter and channel.
 #[derive(Deserialize)]
-struct Series {
-    parameter: String,
-    variant: Option<String>,
-    monitor_id: Option<String>,
+pub(super) struct Series {
+    pub parameter: String,
+    pub variant: Option<String>,
+    pub monitor_id: Option<String>,
     /// The number of valid readings in the range of the rule.
     covered: u64,
     /// The times of the first and the last reading of the whole site.
@@ -154,10 +157,7 @@ impl Rule {
         let tables = Tables::find(cluster, table)?;
         let series = self.series(cluster, &tables).await?;
         let rules = SupportingTable::find(cluster, table, FLAGS)?;
-        let is_new = self.list(cluster, table, Matching::AllValues).await?.is_empty();
-        if is_new {
-            self.insert(cluster, &rules).await?;
-        }
+        let is_new = !insert_new(cluster, table, vec![self.clone()]).await?.is_empty();
 
         let site = self.site();
         let readings: u64 = series.iter().map(|series| series.covered).sum();
@@ -176,26 +176,6 @@ impl Rule {
         let verb = if self.is_confirmation() { "confirmed" } else { "flagged" };
         let message = format!("{verb} {readings} of site {site}{channel}{range}; the rule {state} {}", rules.name);
         Ok(Added { message, warnings })
-    }
-
-    async fn insert(&self, cluster: &dyn Cluster, rules: &SupportingTable<'_>) -> Result<()> {
-        let table = identifier(&rules.name);
-        rules.create_if_missing(cluster, flags::table()).await?;
-        if cluster.count(&table).await? >= RULES_MAX {
-            return Err(OperationError::TooManyRules(rules.name.clone()));
-        }
-        let mut columns = Vec::new();
-        let mut values = Vec::new();
-        for (column, value) in COLUMNS.into_iter().zip(self.values()) {
-            let Some(value) = value else { continue };
-            if rules.lacks(column) {
-                cluster.execute(format!("ALTER TABLE {table} ADD COLUMN IF NOT EXISTS {column} TEXT")).await?;
-            }
-            columns.push(column);
-            values.push(value);
-        }
-        let sql = format!("INSERT INTO {table} ({}) VALUES ({})", columns.join(", "), values.join(", "));
-        Ok(cluster.execute(sql).await?)
     }
 
     /// Returns a description of the range, or fails if it is malformed or empty.
@@ -247,7 +227,7 @@ impl Rule {
     }
 
     /// Returns the series that have the rule's site, parameter and channel, or fails if there are none.
-    async fn series(&self, cluster: &dyn Cluster, tables: &Tables<'_>) -> Result<Vec<Series>> {
+    pub(super) async fn series(&self, cluster: &dyn Cluster, tables: &Tables<'_>) -> Result<Vec<Series>> {
         let site = self.site().to_owned();
         let [from_s, to_s] = self.range().map(|time| format!("to_unixtime({time})"));
         let sql = format!(
@@ -303,7 +283,7 @@ impl Rule {
         ]
     }
 
-    fn condition(&self, rules: &SupportingTable, matching: Matching) -> String {
+    pub(super) fn condition(&self, rules: &SupportingTable, matching: Matching) -> String {
         let mut condition = "true".to_owned();
         for (column, value) in COLUMNS.into_iter().zip(self.values()) {
             let stored = stored_value(rules, column);
@@ -317,7 +297,39 @@ impl Rule {
     }
 }
 
-/// Returns the rules that apply to a parameter and a site, or to any. They include the rules for all parameters.
+/// Stores those of `rules` that the network lacks, and returns them. All must have values in the same columns.
+pub(super) async fn insert_new(cluster: &dyn Cluster, table: &str, rules: Vec<Rule>) -> Result<Vec<Rule>> {
+    let mut new = Vec::new();
+    let mut tuples = Vec::new();
+    for rule in rules {
+        if rule.list(cluster, table, Matching::AllValues).await?.is_empty() {
+            tuples.push(format!("({})", Vec::from_iter(rule.values().into_iter().flatten()).join(", ")));
+            new.push(rule);
+        }
+    }
+    let Some(values) = new.first().map(Rule::values) else { return Ok(new) };
+    let stored = SupportingTable::find(cluster, table, FLAGS)?;
+    let name = identifier(&stored.name);
+    stored.create_if_missing(cluster, flags::table()).await?;
+    if cluster.count(&name).await? + new.len() as u64 > RULES_MAX {
+        return Err(OperationError::TooManyRules(stored.name));
+    }
+    let mut columns = Vec::new();
+    for (column, value) in COLUMNS.into_iter().zip(values) {
+        if value.is_none() {
+            continue;
+        }
+        if stored.lacks(column) {
+            cluster.execute(format!("ALTER TABLE {name} ADD COLUMN IF NOT EXISTS {column} TEXT")).await?;
+        }
+        columns.push(column);
+    }
+    cluster.execute(format!("INSERT INTO {name} ({}) VALUES {}", columns.join(", "), tuples.join(", "))).await?;
+    Ok(new)
+}
+
+/// Returns the rules that apply to a parameter and a site, or to any. They include the rules for all parameters. Notes
+/// of repairs apply to no parameter.
 pub async fn covering(
     cluster: &dyn Cluster,
     table: &str,
@@ -326,6 +338,7 @@ pub async fn covering(
 ) -> Result<Vec<Rule>> {
     let mut rules = Rule { site_id, ..Rule::default() }.list(cluster, table, Matching::GivenValues).await?;
     if let Some(parameter) = parameter.map(parameter_name) {
+        rules.retain(|rule| rule.action.as_deref() != Some(REPAIR));
         rules.retain(|rule| rule.parameter.as_ref().is_none_or(|name| *name == parameter));
     }
     Ok(rules)
@@ -340,7 +353,7 @@ fn stored_value(rules: &SupportingTable, column: &str) -> String {
     }
 }
 
-fn start_sql(text: &str) -> String {
+pub(super) fn start_sql(text: &str) -> String {
     format!("{}::timestamptz", literal(text))
 }
 

@@ -11,6 +11,7 @@ pub mod error;
 pub mod flag;
 pub mod joining;
 pub mod parameters;
+pub mod remedy;
 pub mod report;
 pub mod site;
 pub mod tables;

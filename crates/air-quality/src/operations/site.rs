@@ -48,7 +48,7 @@ pub struct Edit {
     pub position: Option<[f64; 2]>,
     /// One of the [`STATUSES`].
     pub status: Option<String>,
-    /// A date or a time, in the session time zone unless it states one. `None` corrects the row that is in force.
+    /// `now`, a date or a time, in the session time zone unless it states one. `None` corrects the row in force.
     pub from: Option<String>,
 }
 
@@ -74,6 +74,7 @@ impl Edit {
         let name = identifier(&edits.name);
         let site = literal(&self.site_id);
         let start = match (&self.from, Tables::find(cluster, table)) {
+            (Some(from), _) if from == "now" => "SELECT date_trunc('second', now())".to_owned(),
             (Some(from), _) => format!("SELECT {}::timestamptz", literal(from)),
             (None, Ok(tables)) => {
                 format!("SELECT max(since_utc) FROM {} WHERE site_id = {site}", tables.view("site_details"))

@@ -123,10 +123,20 @@ pub struct Labels<'a> {
     pub daily: Option<DailyKind<'a>>,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Deserialize)]
 pub enum Channel {
     A,
     B,
+}
+
+impl Channel {
+    /// Returns the end of the channel's `monitor_id` in PurpleAir's files.
+    pub fn monitor_suffix(self) -> &'static str {
+        match self {
+            Channel::A => "-a",
+            Channel::B => "-b",
+        }
+    }
 }
 
 /// Estimates the hours of all series in ascending `times`. Rows with equal times are taken to be of different series.
@@ -430,8 +440,8 @@ impl<'a> Series<'a> {
     /// Interprets the monitors and variants of the preset `purpleair`.
     fn describe_purpleair(&mut self) {
         let Labels { monitor, parameter, unit, variant, .. } = self.labels;
-        for (suffix, channel) in [("-a", Channel::A), ("-b", Channel::B)] {
-            if let Some(sensor) = monitor.and_then(|monitor| monitor.strip_suffix(suffix)) {
+        for channel in [Channel::A, Channel::B] {
+            if let Some(sensor) = monitor.and_then(|monitor| monitor.strip_suffix(channel.monitor_suffix())) {
                 self.instrument = Some(sensor);
                 self.channel = is_particles(parameter).then_some(channel);
             }

@@ -290,7 +290,7 @@ impl SiteReport {
         if let Some(ClockShift { hours, correlation, unshifted_correlation }) = self.clock_shift {
             warnings.push(format!(
                 "a clock may be wrong: the correlation rises from {unshifted_correlation:.2} to {correlation:.2} if the \
-                 sensor's times are moved {} {}; check --time-zone and --stamp of both tables",
+                 sensor's times are moved {} {}; check the time zones of both tables",
                 plural(hours.abs(), "hour"),
                 if hours > 0 { "later" } else { "earlier" }
             ));

@@ -1,4 +1,4 @@
-//! Serves the parameters, flags, sites and calibrations of a network.
+//! Serves the parameters, flags, sites, calibrations and reports of a network.
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ use super::{HttpFrontend, json_response, last_segment, read_body};
 use crate::networks::{Call, Operation};
 
 /// Returns the routes. Changes have paths of their own, because the access policy ignores the method.
-pub(super) fn routes() -> [(&'static str, MethodRouter<Arc<HttpFrontend>>); 9] {
+pub(super) fn routes() -> [(&'static str, MethodRouter<Arc<HttpFrontend>>); 13] {
     [
         ("/api/v1/air-rules", get(rules)),
         ("/api/v1/parameters/{name}", route(MethodFilter::GET, Operation::ListParameters)),
@@ -28,6 +28,10 @@ pub(super) fn routes() -> [(&'static str, MethodRouter<Arc<HttpFrontend>>); 9] {
         ("/api/v1/edit-site/{name}", route(MethodFilter::POST, Operation::EditSite)),
         ("/api/v1/calibrations/{name}", route(MethodFilter::GET, Operation::ListCalibrations)),
         ("/api/v1/comparison/{name}", route(MethodFilter::GET, Operation::Compare)),
+        ("/api/v1/calibrate/{name}", route(MethodFilter::POST, Operation::Calibrate)),
+        ("/api/v1/use-channel/{name}", route(MethodFilter::POST, Operation::UseChannel)),
+        ("/api/v1/note-repair/{name}", route(MethodFilter::POST, Operation::NoteRepair)),
+        ("/api/v1/report/{name}", route(MethodFilter::GET, Operation::Report)),
     ]
 }
 

@@ -1,8 +1,10 @@
-//! Serves the steps that follow an import: `/api/v1/declare/NAME` and `/api/v1/publish/NAME`.
+//! Serves the steps that follow an import: declaring a table, and previewing and publishing its page.
 
+use axum::body::Body;
 use axum::extract::{Request, State};
-use axum::http::{Method, StatusCode};
-use axum::response::IntoResponse;
+use axum::http::request::Parts;
+use axum::http::{Method, StatusCode, header};
+use axum::response::{IntoResponse, Response};
 use overlay_cluster::publications::Publication;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
@@ -10,9 +12,11 @@ use overlay_transport::credential::Credential;
 use overlay_transport::objects::ObjectRequest;
 use serde_json::{Map, Value, json};
 
+use super::basemap::TileOrigin;
 use super::cluster::{Frontend, Outcome, QueryString};
+use super::objects::FrameAncestors;
 use super::parameters::parse_value;
-use super::{json_response, last_segment, read_body};
+use super::{HttpFrontend, console, json_response, last_segment, read_body};
 
 /// Declares a table as the names of its columns suggest, and responds with the equivalent command.
 pub(super) async fn declare(State(frontend): Frontend, request: Request) -> Outcome {
@@ -36,14 +40,49 @@ pub(super) async fn publish(State(frontend): Frontend, request: Request) -> Outc
     let request = if head.method == Method::DELETE {
         ObjectRequest::Unpublish { table }
     } else {
-        let body = read_body(body).await?;
-        let published = frontend.objects.forward(ObjectRequest::List, token.clone()).await?.publications;
-        let publication = change_publication(&Publication::current_or_default(published, &table), &body)
-            .map_err(|error| Failure::new(Reason::InvalidQuery, format!("the body is not a valid page: {error}")))?;
-        ObjectRequest::Publish(publication)
+        ObjectRequest::Publish(draft(&frontend, &head, body).await?)
     };
     frontend.objects.forward(request, token).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
+}
+
+/// Responds with the settings of a table's page, which are the defaults unless it is published.
+pub(super) async fn settings(State(frontend): Frontend, request: Request) -> Outcome {
+    let (head, _) = request.into_parts();
+    let table = last_segment(&head.uri);
+    let published = publications(&frontend, &head).await?;
+    let is_published = published.iter().any(|page| page.table == table);
+    let settings = Publication::current_or_default(published, table);
+    Ok(json_response(&json!({ "is_published": is_published, "settings": settings })))
+}
+
+/// Responds with the data that a page would have with the settings in the body. It publishes nothing.
+pub(super) async fn preview(State(frontend): Frontend, request: Request) -> Outcome {
+    let (head, body) = request.into_parts();
+    let sites = frontend.public.preview(draft(&frontend, &head, body).await?).await?;
+    Ok(([(header::CONTENT_TYPE, "application/json")], sites.plain.unwrap_or_default()).into_response())
+}
+
+/// Responds with a public page without data. The console shows it in a frame, and gives it the data of a draft, whose
+/// street map may come from any server.
+pub(super) async fn preview_page(State(frontend): Frontend) -> Response {
+    let mut response = console::public_page(frontend.console, "Preview");
+    response.extensions_mut().insert(FrameAncestors("'self'".to_owned()));
+    response.extensions_mut().insert(TileOrigin("*".to_owned()));
+    response
+}
+
+async fn publications(frontend: &HttpFrontend, head: &Parts) -> Result<Vec<Publication>, Failure> {
+    let token = head.extensions.get::<Credential>().cloned();
+    Ok(frontend.objects.forward(ObjectRequest::List, token).await?.publications)
+}
+
+/// Returns the settings of the table's page with the changes in `body`.
+async fn draft(frontend: &HttpFrontend, head: &Parts, body: Body) -> Result<Publication, Failure> {
+    let body = read_body(body).await?;
+    let current = Publication::current_or_default(publications(frontend, head).await?, last_segment(&head.uri));
+    change_publication(&current, &body)
+        .map_err(|error| Failure::new(Reason::InvalidQuery, format!("the body is not a valid page: {error}")))
 }
 
 fn change_publication(page: &Publication, body: &[u8]) -> serde_json::Result<Publication> {

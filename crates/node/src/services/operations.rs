@@ -1,18 +1,21 @@
-//! Runs the operations of `overlay flag`, `site` and `calibrate` on a node, with the permissions of their caller.
+//! Runs the operations of `overlay flag`, `site`, `calibrate` and `report` with the permissions of their caller.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use arrow::array::RecordBatch;
 use futures::future::BoxFuture;
+use overlay_air_quality::html::monthly;
 use overlay_air_quality::operations::calibration::comparison::Choice;
 use overlay_air_quality::operations::cluster::Cluster;
 use overlay_air_quality::operations::error::OperationError;
 use overlay_air_quality::operations::flag::{self, Matching, Rule};
+use overlay_air_quality::operations::remedy::{ChannelChoice, Repair};
+use overlay_air_quality::operations::report::{self, Month};
 use overlay_air_quality::operations::site::{self, Edit};
 use overlay_air_quality::operations::{calibration, description, parameters};
 use overlay_client::Client;
-use overlay_cluster::tokens::AccessRole;
 use overlay_core::TableSchema;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
@@ -20,9 +23,9 @@ use overlay_core::api::request::{QueryKind, QuerySpec};
 use overlay_core::network::Network;
 use overlay_core::pinned_table::PinnedTable;
 use overlay_core::time_zone::TimeZone;
-use overlay_frontend::json_rows;
 use overlay_frontend::networks::{Call, NetworkService, Operation};
 use overlay_frontend::upload::UPLOAD_BYTES_MAX;
+use overlay_frontend::{ConsoleFiles, json_rows};
 use overlay_transport::cluster_key::ClusterKey;
 use overlay_transport::connector::SharedConnector;
 use overlay_transport::principal::Principal;
@@ -46,6 +49,7 @@ pub(crate) struct NetworkApi {
     pub queries: Arc<dyn ClientService>,
     pub connector: SharedConnector,
     pub key: ClusterKey,
+    pub console: ConsoleFiles,
 }
 
 impl NetworkService for NetworkApi {
@@ -76,7 +80,9 @@ impl NetworkService for NetworkApi {
             let client = leader_client(&self.writer.node, &self.connector, credential);
             let mut cluster = NodeCluster::new(&self.writer, &self.queries, &caller, Leader::Remote(&client));
             cluster.time_zone = time_zone;
-            dispatch(&cluster, operation, &table, arguments).await
+            dispatch(&cluster, operation, &table, arguments, self.console)
+                .await
+                .map_err(OperationError::without_commands)
         })
     }
 }
@@ -89,12 +95,30 @@ struct Filter {
     site_id: Option<String>,
 }
 
+/// The arguments of a report.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct ReportOptions {
+    parameter: String,
+    month: Option<String>,
+    title: Option<String>,
+    sites: Option<SiteLabels>,
+}
+
+#[derive(PartialEq, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum SiteLabels {
+    Named,
+    Numbered,
+}
+
 async fn dispatch(
-    cluster: &dyn Cluster,
+    cluster: &NodeCluster<'_>,
     operation: Operation,
     table: &str,
     arguments: Value,
-) -> Result<Value, Failure> {
+    console: ConsoleFiles,
+) -> Result<Value, OperationError> {
     Ok(match operation {
         Operation::ListParameters => json!(parameters::list(cluster, table).await?),
         Operation::ListFlags => {
@@ -115,7 +139,38 @@ async fn dispatch(
             json!(calibration::list_retested(cluster, table, parameter.as_deref(), site_id.as_deref()).await?)
         }
         Operation::Compare => json!(parse::<Choice>(arguments)?.compare(cluster, table).await?),
+        Operation::Calibrate => {
+            let request = calibration::Request { table: table.to_owned(), ..parse(arguments)? };
+            json!(Box::pin(request.run(cluster)).await?)
+        }
+        Operation::UseChannel => json!(parse::<ChannelChoice>(arguments)?.store(cluster, table).await?),
+        Operation::NoteRepair => {
+            let ended_flags = parse::<Repair>(arguments)?.store(cluster, table).await?;
+            json!({ "ended_flags": ended_flags })
+        }
+        Operation::Report => Box::pin(write_report(cluster, table, parse(arguments)?, console)).await?,
     })
+}
+
+/// Returns the month and the page of a report on the public sites.
+async fn write_report(
+    cluster: &NodeCluster<'_>,
+    table: &str,
+    options: ReportOptions,
+    console: ConsoleFiles,
+) -> Result<Value, OperationError> {
+    let month = options.month.as_deref().map(str::parse::<Month>).transpose();
+    let request = report::Request {
+        table: table.to_owned(),
+        parameter: options.parameter,
+        month: month.map_err(|error| Failure::new(Reason::InvalidQuery, error.to_string()))?,
+        is_anonymous: options.sites == Some(SiteLabels::Numbered),
+        ..report::Request::default()
+    };
+    let report = request.run(cluster).await?;
+    let notices = monthly::notices(&report, cluster.is_stale.load(Ordering::Relaxed));
+    let html = monthly::render(&report, options.title.as_deref().unwrap_or(monthly::TITLE), &notices, console);
+    Ok(json!({ "month": report.month.to_string(), "html": html }))
 }
 
 fn parse<T: DeserializeOwned>(arguments: Value) -> Result<T, Failure> {
@@ -131,6 +186,8 @@ pub(crate) struct NodeCluster<'a> {
     leader: Leader<'a>,
     time_zone: TimeZone,
     tables: Arc<Vec<PinnedTable>>,
+    /// Whether any result so far may lack the latest writes.
+    is_stale: AtomicBool,
 }
 
 /// The way in which a [`NodeCluster`] reaches the Leader to create a table.
@@ -152,7 +209,8 @@ impl<'a> NodeCluster<'a> {
         leader: Leader<'a>,
     ) -> NodeCluster<'a> {
         let tables = Arc::clone(writer.node.membership.catalog().snapshot().tables());
-        NodeCluster { writer, queries, caller, leader, time_zone: TimeZone::default(), tables }
+        let is_stale = AtomicBool::new(false);
+        NodeCluster { writer, queries, caller, leader, time_zone: TimeZone::default(), tables, is_stale }
     }
 
     fn is_usable(&self, table: &PinnedTable) -> bool {
@@ -183,7 +241,9 @@ impl Cluster for NodeCluster<'_> {
 
     fn query(&self, sql: String) -> BoxFuture<'_, Result<Vec<RecordBatch>, Failure>> {
         Box::pin(async move {
-            let (batches, ..) = json_rows::fold(self.queries, self.spec(sql), CLIENT, Vec::new(), add_batch).await?;
+            let (batches, _, footer) =
+                json_rows::fold(self.queries, self.spec(sql), CLIENT, Vec::new(), add_batch).await?;
+            self.is_stale.fetch_or(footer.stale.is_some(), Ordering::Relaxed);
             Ok(batches)
         })
     }
@@ -196,7 +256,7 @@ impl Cluster for NodeCluster<'_> {
         Box::pin(async move {
             let edit = TableEdit::Create(schema);
             let change = self.writer.new_change_id()?;
-            let may_write = self.caller.role() >= AccessRole::Write;
+            let may_write = self.caller.may_annotate();
             match self.leader {
                 Leader::Local(tables) if may_write => tables.edit(&table, edit, change, self.caller).await.map(drop),
                 Leader::Remote(client) if may_write => client.edit_table(&table, &edit, change).await.map(drop),

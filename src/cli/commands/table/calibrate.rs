@@ -170,6 +170,12 @@ pub async fn run(client: &Client, args: CalibrateArgs) -> Result<Exit, CliError>
         for warning in &site.warnings {
             eprintln!("warning: site {}: {warning}", site.site_id);
         }
+        if !site.reference.is_agency {
+            eprintln!("if the reference is an agency's monitor, declare it with --checked");
+        }
+        if site.clock_shift.is_some() {
+            eprintln!("to correct the times, see --time-zone and --stamp of both tables");
+        }
         if let Some(reason) = &site.refusal {
             refusals.push(format!("the calibration of site {} is not stored: {reason}", site.site_id));
         }

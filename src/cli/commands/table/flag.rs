@@ -2,6 +2,7 @@
 
 use clap::Args;
 use overlay_air_quality::operations::flag::{Matching, Rule};
+use overlay_air_quality::operations::remedy::Repair;
 use overlay_client::Client;
 use overlay_core::flags::CONFIRM;
 use overlay_core::plural::plural;
@@ -48,6 +49,9 @@ pub struct FlagArgs {
     /// Keep the readings although their neighbours contradict them, instead of excluding them
     #[arg(long, requires = "action", conflicts_with = "channel")]
     confirm: bool,
+    /// Note a repair at --from or now, with the reason as its text, and end the site's flags that have no end
+    #[arg(long, requires = "reason", conflicts_with_all = ["parameter", "channel", "to", "confirm", "list", "remove"])]
+    repaired: bool,
     /// List the rules that have the given values
     #[arg(long)]
     list: bool,
@@ -60,11 +64,19 @@ pub struct FlagArgs {
 }
 
 pub async fn run(client: &Client, args: FlagArgs) -> Result<Exit, CliError> {
-    let FlagArgs { table, site, parameter, channel, from, to, reason, confirm, list, remove, time_zone } = args;
+    let FlagArgs { table, site, parameter, channel, from, to, reason, confirm, repaired, list, remove, time_zone } =
+        args;
     let cluster = Session { client, time_zone, entries: fetch_entries(client).await? };
     let action = confirm.then(|| CONFIRM.to_owned());
     let rule = Rule { site_id: site, parameter, channel, from_utc: from, to_utc: to, reason, action };
     let rule = cluster.run(rule.resolve(&cluster, &table)).await?;
+    if repaired {
+        let repair =
+            Repair { site_id: text(&rule.site_id), note: text(&rule.reason), at: rule.from_utc, keeps_flags: false };
+        let ended = cluster.run(repair.store(&cluster, &table)).await?;
+        println!("noted the repair of site {}, and ended {}", repair.site_id, plural(ended, "flag"));
+        return Ok(Exit::OK);
+    }
     if rule.reason.is_some() && !list && !remove {
         let added = cluster.run(rule.add(&cluster, &table)).await?;
         println!("{}", added.message);

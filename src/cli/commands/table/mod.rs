@@ -195,7 +195,7 @@ pub(super) fn adoption_note(name: &str) -> String {
 }
 
 /// Explains an entry whose origin is [`Origin::Hidden`].
-pub(super) fn hidden_table_message(name: &str) -> String {
+fn hidden_table_message(name: &str) -> String {
     format!(
         "a configured and an imported table are both named {name}; rename the imported one with \
          `overlay table rename {name} NEW_NAME`"

@@ -14,6 +14,7 @@ mod store;
 use overlay_air_rules::calibration::report::{self, Sensor};
 use overlay_air_rules::names::parameter_name;
 use overlay_air_rules::{DAY_S, HOUR_S};
+use serde::Deserialize;
 
 use self::hours::{Window, parse_time, read};
 use self::reference::Search;
@@ -35,8 +36,10 @@ pub use overlay_air_rules::calibration::targets::{Interval, Targets};
 const SITES_MAX: usize = 20;
 
 /// The sensors to calibrate. Times are dates, times in the session time zone unless they state one, or `now`.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
 pub struct Request {
+    #[serde(skip)]
     pub table: String,
     /// Names or IDs; by default the table's only site.
     pub sites: Vec<String>,

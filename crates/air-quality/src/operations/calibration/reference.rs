@@ -54,7 +54,7 @@ impl Search<'_> {
             None => warnings.push("the distance to the reference is unknown, because a site lacks coordinates".into()),
         }
         if !reference.is_agency {
-            warnings.push("the reference is not an agency's monitor; if it is, declare it with --checked".into());
+            warnings.push("the reference is not an agency's monitor".into());
         }
         Ok(reference)
     }

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use overlay_air_rules::DAY_S;
 use overlay_air_rules::month::Month;
 use overlay_core::Date;
+use overlay_core::supporting::SITE_EDITS;
 use serde::Deserialize;
 
 use super::request::Request;
@@ -12,7 +13,7 @@ use crate::operations::calibration::{self, Calibration, distance_sql, format_utc
 use crate::operations::cluster::Cluster;
 use crate::operations::error::Result;
 use crate::operations::flag::{self, Rule};
-use crate::operations::tables::{Tables, view};
+use crate::operations::tables::{SupportingTable, Tables, view};
 use crate::sql_text::{identifier, literal};
 
 /// The columns that start every row of days and of hours. NULL is an empty string.
@@ -82,11 +83,31 @@ pub struct Adjustments {
     pub calibrations: Vec<Calibration>,
 }
 
-/// A site that is now indoor or private.
+/// A site that is now indoor or private, or was private when it was retired.
 #[derive(Debug, PartialEq, Deserialize)]
 pub struct HiddenSite {
     pub site_id: String,
     pub site_status: String,
+}
+
+/// Returns the retired sites that an edit has made private, and no later one outdoor. Retiring must not publish them.
+async fn retired_private_sites(cluster: &dyn Cluster, tables: &Tables<'_>) -> Result<Vec<HiddenSite>> {
+    let edits = SupportingTable::find(cluster, &tables.name, SITE_EDITS)?;
+    if !edits.exists() {
+        return Ok(Vec::new());
+    }
+    let sql = format!(
+        "SELECT site_id, 'private' AS site_status FROM (
+            SELECT site_id::text AS site_id, lower(trim(site_status::text)) AS status, edited_utc FROM {}
+        ) AS edits
+        WHERE site_id IN (SELECT site_id FROM {} WHERE site_status = 'retired')
+            AND status NOT IN ('', 'indoor', 'retired')
+        GROUP BY site_id
+        HAVING first_value(status ORDER BY edited_utc DESC NULLS LAST, status = 'outdoor') <> 'outdoor' ORDER BY 1",
+        identifier(&edits.name),
+        tables.view("site_details"),
+    );
+    cluster.rows(sql).await
 }
 
 pub async fn adjustments(cluster: &dyn Cluster, tables: &Tables<'_>, parameter: &str) -> Result<Adjustments> {
@@ -94,8 +115,10 @@ pub async fn adjustments(cluster: &dyn Cluster, tables: &Tables<'_>, parameter: 
     let sites = tables.view(if tables.readings_have_status() { "site_states" } else { "site_details" });
     let sql =
         format!("SELECT site_id, site_status FROM {sites} WHERE site_status NOT IN ('outdoor', 'retired') ORDER BY 1");
+    let mut hidden_sites: Vec<HiddenSite> = cluster.rows(sql).await?;
+    hidden_sites.extend(retired_private_sites(cluster, tables).await?);
     Ok(Adjustments {
-        hidden_sites: cluster.rows(sql).await?,
+        hidden_sites,
         flags: flag::covering(cluster, &tables.name, Some(parameter), None).await?,
         calibrations: calibration::list(cluster, &tables.name, Some(parameter), None).await?,
     })
@@ -135,12 +158,13 @@ pub async fn hours(cluster: &dyn Cluster, request: &Request, month: Month) -> Re
     cluster.rows(sql).await
 }
 
-/// Returns the months, in UTC, in which a network has rows.
+/// Returns the months, in UTC, in which a network has rows that are not lost.
 pub async fn months(cluster: &dyn Cluster, tables: &Tables<'_>) -> Result<Vec<Month>> {
     let mut first_days = BTreeSet::new();
     for table in &tables.members {
         let sql = format!(
-            "SELECT DISTINCT date_trunc('month', {}::timestamp)::date AS first_day FROM {}",
+            "SELECT DISTINCT date_trunc('month', {0}::timestamp)::date AS first_day FROM {1}
+            WHERE skip_lost(to_unixtime({0}::timestamp))",
             identifier(&table.layout.time.name),
             identifier(&table.name)
         );

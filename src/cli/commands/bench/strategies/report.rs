@@ -1,6 +1,8 @@
 //! Presents a comparison as text, as JSON and as a page with charts.
 
 use maud::{Markup, html};
+use overlay_air_quality::html::chart::{Axis, Chart, Mark, Series};
+use overlay_air_quality::html::page;
 use overlay_bench::rounds::{Figures, Spread};
 use overlay_core::plural::plural;
 use overlay_output::table::{TextTable, format_count, wrap};
@@ -8,8 +10,6 @@ use serde::Serialize;
 
 use super::variant::Kind;
 use super::workload::{CONCURRENT_MAX, QueryDescription, TEAM_CONCURRENT_MAX, TEAMS};
-use crate::cli::page;
-use crate::cli::page::chart::{Axis, Chart, Mark, Series};
 
 const HEADINGS: [&str; 7] = ["kind", "strategy", ">latency ms", ">first chunk ms", ">queries/s", ">green", ">pink"];
 const TEXT_WIDTH: usize = 80;
@@ -65,7 +65,7 @@ impl Comparison {
                 (self.charts(rows))
             }
         };
-        page::document("Comparison of strategies", &self.subtitle(), &content)
+        page::document("Comparison of strategies", &self.subtitle(), &content, overlay_console::FILES)
     }
 
     fn subtitle(&self) -> String {

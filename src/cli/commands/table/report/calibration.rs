@@ -1,6 +1,8 @@
 //! The page of a calibration, with the same figures as the text of `overlay calibrate`.
 
 use maud::{Markup, html};
+use overlay_air_quality::html::chart::{Axis, Chart, Mark, Series};
+use overlay_air_quality::html::page::{document, minute, table, unit_label};
 use overlay_air_quality::operations::calibration::{Interval, Metrics, Pair, Period, Report, SiteReport, Values};
 use overlay_output::Column;
 
@@ -8,8 +10,6 @@ use crate::cli::commands::table::calibrate::{
     EVALUATION_COLUMNS, PRECISION_COLUMNS, describe_interval, describe_spread_target, describe_targets, formula, setup,
     site_label,
 };
-use crate::cli::page::chart::{Axis, Chart, Mark, Series};
-use crate::cli::page::{document, minute, table, unit_label};
 
 /// Returns the page.
 pub fn render(report: &Report) -> String {
@@ -34,7 +34,8 @@ pub fn render(report: &Report) -> String {
             "Above the fitted range, PM2.5 returns to EPA's curve for smoke."
         }
     };
-    document("Calibration report", &format!("{} in table {}", report.parameter, report.table), &content)
+    let subtitle = format!("{} in table {}", report.parameter, report.table);
+    document("Calibration report", &subtitle, &content, overlay_console::FILES)
 }
 
 fn site_section(site: &SiteReport, parameter: &str) -> Markup {

@@ -1,13 +1,13 @@
 //! `overlay report`: writes a month of one parameter as a page that needs no other file.
 //!
-//! `monthly` is that page, and [`calibration`] the page of `overlay calibrate -o`.
+//! [`calibration`] is the page of `overlay calibrate -o`.
 
 pub(super) mod calibration;
-mod monthly;
 
 use std::path::PathBuf;
 
 use clap::Args;
+use overlay_air_quality::html::monthly;
 use overlay_air_quality::operations::report::{Limit, Month, Request};
 use overlay_client::Client;
 use overlay_core::api::request::Circle;
@@ -42,7 +42,7 @@ pub struct ReportArgs {
     #[arg(long = "limit", value_name = "[NAME=]NUMBER", allow_negative_numbers = true)]
     limits: Vec<Limit>,
     /// The heading of the page
-    #[arg(long, value_name = "TEXT", default_value = "Air quality report")]
+    #[arg(long, value_name = "TEXT", default_value = monthly::TITLE)]
     title: String,
     /// Number the sites instead of naming them, and withhold the reasons of flags
     #[arg(long)]
@@ -74,25 +74,12 @@ pub async fn run(client: &Client, args: ReportArgs) -> Result<Exit, CliError> {
     };
     let report = cluster.run(request.run(&cluster)).await?;
     let mut notices: Vec<&str> = scope.as_deref().into_iter().collect();
-    if report.is_wide {
-        notices.push(
-            "The sites are far apart, so their median says little about any one place. No health advice is given.",
-        );
-    }
-    if !report.is_over {
-        notices.push("This month is not over, so all figures are provisional.");
-    }
-    if stale.is_some() {
-        notices.push("The server could not confirm that it has the latest readings, so some may be missing.");
-    }
-    if report.has_unlisted_rules() {
-        notices.push("Flags or calibrations were applied, but the token that wrote this report cannot list them.");
-    }
+    notices.extend(monthly::notices(&report, stale.is_some()));
     if args.all_sites {
         notices.push("This report includes any indoor, private and retired sites. It is not meant for the public.");
     }
     let path = args.output.unwrap_or_else(|| PathBuf::from(format!("{}-{}.html", args.table, report.month)));
-    write(&path, &monthly::render(&report, &args.title, &notices))?;
+    write(&path, &monthly::render(&report, &args.title, &notices, overlay_console::FILES))?;
     for notice in notices {
         eprintln!("note: {notice}");
     }

@@ -1,13 +1,16 @@
 //! The page of a month.
 
 use maud::{Markup, html};
-use overlay_air_quality::operations::report::{Day, Exceedance, Limit, Report, weekday};
 use overlay_air_rules::units::unit_for;
 use overlay_core::air_index::{AirIndex, Category};
 use overlay_core::plural::{agree, plural};
 
-use crate::cli::page::chart::{Axis, Chart, Mark, Series};
-use crate::cli::page::{document, minute, table, unit_label};
+use super::chart::{Axis, Chart, Mark, Series};
+use super::page::{document, minute, table, unit_label};
+use crate::operations::report::{Day, Exceedance, Limit, Report, weekday};
+
+/// The default heading.
+pub const TITLE: &str = "Air quality report";
 
 const WEEKDAYS: [&str; 7] = ["Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday", "Sunday"];
 
@@ -26,8 +29,28 @@ const STATUSES: [(&str, &str); 11] = [
     ("no humidity", "Excluded: the correction needs the humidity, which was missing."),
 ];
 
-/// Returns the page. `notices` are shown above everything else.
-pub fn render(report: &Report, title: &str, notices: &[&str]) -> String {
+/// Returns the reservations about a report. `is_stale` says that it may lack the latest writes.
+pub fn notices(report: &Report, is_stale: bool) -> Vec<&'static str> {
+    let mut notices = Vec::new();
+    if report.is_wide {
+        notices.push(
+            "The sites are far apart, so their median says little about any one place. No health advice is given.",
+        );
+    }
+    if !report.is_over {
+        notices.push("This month is not over, so all figures are provisional.");
+    }
+    if is_stale {
+        notices.push("The server could not confirm that it has the latest readings, so some may be missing.");
+    }
+    if report.has_unlisted_rules() {
+        notices.push("Flags or calibrations were applied, but the token that wrote this report cannot list them.");
+    }
+    notices
+}
+
+/// Returns the page. `notices` are shown above everything else. [`document`] describes `console`.
+pub fn render(report: &Report, title: &str, notices: &[&str], console: &[(&str, &[u8])]) -> String {
     let (year, _, _) = report.month.first().ymd();
     let subtitle = format!("{} in {} {year}", report.parameter, report.month.name());
     let content = html! {
@@ -61,7 +84,7 @@ pub fn render(report: &Report, title: &str, notices: &[&str]) -> String {
         h2 { "Method" }
         (method(report))
     };
-    document(title, &subtitle, &content)
+    document(title, &subtitle, &content, console)
 }
 
 /// Explains the parameter and the values that the summary quotes.

@@ -1,16 +1,10 @@
 //! The frame and the tables of a report. All text is static HTML, which `maud` escapes.
 
-pub mod chart;
-
 use std::io::Read;
-use std::path::{Path, PathBuf};
 
 use flate2::read::GzDecoder;
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 use overlay_air_rules::names::unit_symbol;
-
-use super::commands::console::warn_if_not_built;
-use super::error::{CliError, Exit};
 
 /// The maximum number of rows in a table: about three printed pages.
 const ROWS_MAX: usize = 100;
@@ -20,8 +14,9 @@ const STYLE: &str = include_str!("page.css");
 /// The content security policy. It blocks all network requests, so opening a report contacts no server.
 const POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; script-src 'unsafe-inline'";
 
-/// Returns a whole page. A build without the web console has no script, and therefore no charts.
-pub fn document(title: &str, subtitle: &str, content: &Markup) -> String {
+/// Returns a whole page. `console` has the paths and the compressed contents of the web console's files. Without
+/// its script, the page has no charts.
+pub fn document(title: &str, subtitle: &str, content: &Markup, console: &[(&str, &[u8])]) -> String {
     let page = html! {
         (DOCTYPE)
         html lang="en" {
@@ -40,7 +35,7 @@ pub fn document(title: &str, subtitle: &str, content: &Markup) -> String {
                     }
                     (content)
                 }
-                @if let Some(code) = chart_script() {
+                @if let Some(code) = chart_script(console) {
                     script { (PreEscaped(code.as_str())) }
                 }
             }
@@ -49,9 +44,9 @@ pub fn document(title: &str, subtitle: &str, content: &Markup) -> String {
     page.into_string()
 }
 
-fn chart_script() -> Option<String> {
+fn chart_script(console: &[(&str, &[u8])]) -> Option<String> {
     let mut code = String::new();
-    let (_, gzip) = overlay_console::FILES.iter().find(|(path, _)| *path == "/report.js")?;
+    let (_, gzip) = console.iter().find(|(path, _)| *path == "/report.js")?;
     GzDecoder::new(*gzip).read_to_string(&mut code).ok()?;
     Some(code)
 }
@@ -105,29 +100,6 @@ pub fn minute(time: &str) -> String {
         return "no limit".to_owned();
     }
     time.get(..16).unwrap_or(time).replace('T', " ")
-}
-
-/// Accepts only the name of an HTML file, so that `-o report.pdf` does not produce a file that nothing opens. The
-/// directory is checked now, because computing a page can take minutes.
-pub fn parse_html_path(text: &str) -> Result<PathBuf, String> {
-    let directory = Path::new(text).parent().filter(|directory| !directory.as_os_str().is_empty());
-    if let Some(directory) = directory
-        && !directory.is_dir()
-    {
-        return Err(format!("the directory {} does not exist", directory.display()));
-    }
-    let lowercase = text.to_ascii_lowercase();
-    if lowercase.ends_with(".html") || lowercase.ends_with(".htm") {
-        return Ok(PathBuf::from(text));
-    }
-    Err("the name must end in .html; for a PDF, print that page from a browser".to_owned())
-}
-
-/// Writes a page, and warns if it lacks its charts.
-pub fn write(path: &Path, page: &str) -> Result<(), CliError> {
-    warn_if_not_built("the page has no charts");
-    std::fs::write(path, page)
-        .map_err(|error| CliError::with_cause(Exit::FAILED, format!("cannot write {}", path.display()), &error))
 }
 
 #[cfg(test)]
