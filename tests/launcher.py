@@ -33,6 +33,25 @@ def wait_until(condition, seconds=30, interval=0.02):
         time.sleep(max(interval, min(8 * (end - start), 0.25)))
 
 
+@contextlib.contextmanager
+def memory_cgroup(bytes_max):
+    """Yields the directory of a new cgroup of version 1 or 2, or `None` if this user cannot create one."""
+    for root, limit in [("/sys/fs/cgroup/memory", "memory.limit_in_bytes"), ("/sys/fs/cgroup", "memory.max")]:
+        if not os.access(f"{root}/cgroup.procs", os.W_OK):
+            continue
+        group = Path(root, f"overlay-{os.getpid()}")
+        group.mkdir()
+        try:
+            if (group / limit).exists():
+                (group / limit).write_text(str(bytes_max))
+                yield group
+                return
+        finally:
+            wait_until(lambda: not (group / "cgroup.procs").read_text())
+            group.rmdir()
+    yield None
+
+
 def linked_config(nodes, team="green", node_settings={}, **settings):
     """Returns a configuration of fully linked nodes of one team, on free ports. The first node is the Leader."""
     roles = ["leader", "team_leader"] + ["worker"] * len(nodes)

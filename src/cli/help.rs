@@ -11,7 +11,7 @@ const COMMAND_GROUPS: [(&str, &[&str]); 6] = [
     ("Query", &["query", "get", "sql", "shell"]),
     ("Data", &["import", "job", "table", "backup", "restore"]),
     ("Sensors", &["device", "network", "site", "flag", "calibrate", "alert", "publish", "report"]),
-    ("Operate", &["status", "console", "doctor", "inspect", "cluster"]),
+    ("Operate", &["status", "console", "invite", "doctor", "notify", "inspect", "cluster"]),
     ("Experiment", &["bench", "fault"]),
 ];
 

@@ -94,10 +94,12 @@ fn run_command_line() -> ExitCode {
         }
         Command::Job(command) => commands::job::run(common, command),
         Command::Alert(command) => commands::alert::run(common, command),
+        Command::Notify(command) => commands::notify::run(common, command),
         Command::Sql(sql) => commands::query::run_sql(common, sql),
         Command::Shell(shell) => commands::shell::run(common, &shell),
         Command::Import(import) => commands::import::run(common, *import),
         Command::Console => commands::console::run(common),
+        Command::Invite(arguments) => commands::invite::run(common, arguments),
         Command::Table(command) => commands::table::run(common, command),
         Command::Backup(backup) => commands::backup::run(common, &backup),
         Command::Restore(restore) => commands::backup::restore::run(common, &restore),

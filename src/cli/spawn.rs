@@ -12,6 +12,7 @@ use overlay_config::ProcessConfig;
 use overlay_core::NodeId;
 use overlay_core::api::reason::Reason;
 use overlay_host::os;
+use overlay_runtime::disk_watch::DiskFault;
 use overlay_runtime::log::LOG_DIR;
 use overlay_runtime::state_dir;
 use overlay_runtime::threads::THREADS_VARIABLE;
@@ -86,7 +87,15 @@ pub fn start(
     let project = local_state::project();
     std::fs::create_dir_all(project.directory.join(LOG_DIR))
         .map_err(|error| to_cli_error("cannot create the log directory", &error))?;
-    let stderr = File::create(stderr_path(id)).map_err(|error| to_cli_error("cannot create the log file", &error))?;
+    let stderr = match File::create(stderr_path(id)) {
+        Ok(file) => Stdio::from(file),
+        // The node must run to report the fault.
+        Err(error) if DiskFault::of(&error).is_some_and(|fault| fault != DiskFault::Forbidden) => {
+            eprintln!("warning: {id}: cannot create the log file: {error}");
+            Stdio::null()
+        }
+        Err(error) => return Err(to_cli_error("cannot create the log file", &error)),
+    };
     let mut command = Command::new(program);
     command.arg("node");
     if global_args.has_config_file() {

@@ -187,7 +187,7 @@ class Devices(unittest.TestCase):
         credentials = grpc.ssl_channel_credentials(Path(cluster.ca_file).read_bytes())
         with grpc.secure_channel(cluster.state("A"), credentials) as channel:
             for path, permission in POLICY:
-                if permission not in ("Status", "Read", "Append", "Write", "Admin") or re.search("write(_lp)?$|^/query|^/device", path):
+                if permission in ("Public", "Peer", "Join") or re.search("write(_lp)?$|^/query|^/device", path):
                     continue
                 if re.match(r"/\w+\.", path):
                     with self.assertRaises(grpc.RpcError) as caught:

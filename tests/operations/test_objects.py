@@ -28,6 +28,7 @@ class Receiver(http.server.ThreadingHTTPServer):
         super().__init__(("127.0.0.1", 0), Handler)
         self.status = 200
         self.body_bytes_max = math.inf
+        self.requested = []
         self.refused = []
         self.accepted = []
         self.url = f"http://127.0.0.1:{self.server_port}/secret-path"
@@ -50,6 +51,7 @@ class Handler(http.server.BaseHTTPRequestHandler):
         self.end_headers()
 
     def do_GET(self):
+        self.server.requested.append(self.path)
         self.send_response(200)
         self.end_headers()
 
@@ -231,7 +233,7 @@ class Objects(unittest.TestCase):
                         open_paths.add(path.replace("{name}", name))
                     if "openapi" not in path:
                         self.assertNotRegex(text, r"elm_street|hill|48\.7812|9\.1812|TEMP|SELECT|(?<!/assets/)readings\b(?! are)", path)
-        static = {"/", "/api/v1/strategies", "/api/v1/air-rules", "/api/v1/openapi.json", "/api/v1/map", "/healthz", "/readyz", "/api/v1/health", "/ping", "/health"}
+        static = {"/", "/preview", "/api/v1/strategies", "/api/v1/air-rules", "/api/v1/openapi.json", "/api/v1/map", "/healthz", "/readyz", "/api/v1/health", "/ping", "/health"}
         self.assertEqual(open_paths - static, {"/public/air", "/api/v1/public", "/api/v1/public/air", "/api/v1/public/air/hourly.csv"})
         pages = json.loads(cluster.http(self.address, "/api/v1/public")[1])
         self.assertEqual({key for page in pages for key in page}, {"table", "title"})

@@ -9,7 +9,7 @@
 //! - [`consensus`]: decides the order of changes by majority.
 //! - [`tables`]: the catalog of tables, replicated with version vectors.
 //! - [`tokens`]: the replicated table of access tokens.
-//! - [`alerts`], [`jobs`], [`publications`] and [`devices`]: the other objects in the catalog.
+//! - [`alerts`], [`jobs`], [`notifications`], [`publications`] and [`devices`]: the other objects in the catalog.
 //!
 //! # Example
 //!
@@ -35,6 +35,7 @@ pub mod consensus;
 pub mod devices;
 pub mod jobs;
 pub mod liveness;
+pub mod notifications;
 pub mod publications;
 pub mod routing;
 pub mod tables;

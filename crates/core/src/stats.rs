@@ -19,6 +19,13 @@ pub struct Bounds<T> {
     pub max: T,
 }
 
+impl Bounds<i64> {
+    /// Returns the smallest bounds that include both.
+    pub fn hull(self, other: Bounds<i64>) -> Bounds<i64> {
+        Bounds { min: self.min.min(other.min), max: self.max.max(other.max) }
+    }
+}
+
 /// The statistics of one column.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

@@ -30,4 +30,6 @@ pub struct DeviceMessage {
     pub body: Bytes,
     /// The Unix time of its arrival in nanoseconds. `None` takes it from the service's clock.
     pub received_ns: Option<i64>,
+    /// Whether a broker has retained or queued it, so that it may be much older than its arrival.
+    pub is_replayed: bool,
 }

@@ -44,4 +44,8 @@ pub enum Operation {
     EditSite,
     ListCalibrations,
     Compare,
+    Calibrate,
+    UseChannel,
+    NoteRepair,
+    Report,
 }

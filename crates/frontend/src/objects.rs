@@ -22,7 +22,7 @@ pub trait ObjectForwarder: Send + Sync + 'static {
     fn forward(&self, request: ObjectRequest, token: Option<Credential>) -> BoxFuture<'_, Result<Objects, Failure>>;
 }
 
-/// Provides the data of published tables. Everything that it returns, including failures, is fit for any visitor.
+/// Provides the data of published tables. Except for previews, its results and failures are fit for any visitor.
 pub trait PublicPages: Send + Sync + 'static {
     /// Returns the settings of a table's page, if it is published.
     fn publication(&self, table: &str) -> Option<Publication>;
@@ -32,6 +32,9 @@ pub trait PublicPages: Send + Sync + 'static {
 
     /// Returns the current state of all sites.
     fn sites<'a>(&'a self, table: &'a str) -> BoxFuture<'a, Result<CachedBody, Failure>>;
+
+    /// Computes what [`PublicPages::sites`] would return with these settings, without storing or caching anything.
+    fn preview(&self, settings: Publication) -> BoxFuture<'_, Result<CachedBody, Failure>>;
 
     /// Returns the hourly values of the site with the given public ID.
     fn history<'a>(

@@ -14,6 +14,7 @@ use overlay_core::api::reason::Reason;
 use overlay_core::moment::Moment;
 use overlay_runtime::environment::Entropy;
 use overlay_runtime::log_budget::LogBudget;
+use overlay_runtime::problems::Problems;
 use overlay_runtime::traffic::Traffic;
 use overlay_scheduler::admission::RecentDurations;
 use overlay_scheduler::executor::Clock;
@@ -61,6 +62,11 @@ impl NodeContext {
 
     pub fn now(&self) -> Moment {
         (self.clock)()
+    }
+
+    /// Returns the registry of this node's current problems.
+    pub fn problems(&self) -> &Arc<Problems> {
+        self.membership.state_dir().disk().problems()
     }
 
     /// Creates a failure attributed to this node.

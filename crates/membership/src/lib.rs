@@ -120,6 +120,7 @@ use placement::Placer;
 pub use replica_locations::PlacementHandle;
 pub use synchronization::AGREEMENT_TIMEOUT;
 use synchronization::Synchronization;
+pub use tables::stored_catalog;
 
 /// The time after startup within which a node expects announcements from all live members.
 pub const STARTUP_GRACE: Duration = Duration::from_secs(5);
@@ -271,6 +272,11 @@ impl Membership {
     /// Returns the current topology.
     pub fn topology(&self) -> Arc<Topology> {
         Arc::clone(&self.topology.borrow())
+    }
+
+    /// Returns whether this node is the only member.
+    pub fn is_alone(&self) -> bool {
+        self.topology.borrow().members.len() == 1
     }
 
     /// Returns this node's role in the topology.

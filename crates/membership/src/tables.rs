@@ -7,9 +7,10 @@ use std::sync::Arc;
 
 use overlay_cluster::consensus::Ledger;
 use overlay_cluster::tables::{EntryPatch, Proposal, TableCatalog, TableEntry, WriterId};
+use overlay_config::Config;
 use overlay_core::NodeId;
-use overlay_runtime::journal::Journal;
-use overlay_runtime::state_dir::{CATALOG_FILE, StateDir, StateError};
+use overlay_runtime::journal::{Journal, JournalFiles};
+use overlay_runtime::state_dir::{CATALOG_FILE, StateDir, StateError, catalog_path};
 use overlay_transport::services::SharedStateUpdate;
 use serde::{Deserialize, Serialize};
 
@@ -51,6 +52,17 @@ impl Record {
     fn new(catalog: &TableCatalog, earlier: &TableCatalog, ledger: &Ledger) -> Record {
         Record { entries: catalog.patches_since(earlier), proposal: catalog.proposal_patches(), ledger: ledger.clone() }
     }
+}
+
+/// Reads the committed entries that a local node has stored, without writing. Returns `None` if that fails.
+pub fn stored_catalog(config: &Config, id: &NodeId) -> Option<TableCatalog> {
+    let files = JournalFiles::read(&catalog_path(config, id)).ok()?;
+    let (snapshot, changes) = files.replay::<Record, Record>().ok()??;
+    let mut catalog = TableCatalog::default();
+    for patch in std::iter::once(snapshot).chain(changes).flat_map(|record| record.entries) {
+        catalog.merge_patch(&patch);
+    }
+    Some(catalog)
 }
 
 impl CatalogReplica {

@@ -14,18 +14,20 @@
 //! 5. `error`: fatal errors.
 //! 6. [`members`]: joining and leaving.
 //! 7. [`query`]: planning, execution and result delivery.
-//! 8. [`feeds`]: downloading the readings of publishers.
+//! 8. [`feeds`] and `notify`: downloading the readings of publishers, and sending messages.
 //! 9. [`services`] and [`monitor`]: the handlers for calls from clients, peers and the console.
-//! 10. [`acme`]: the certificate that browsers trust.
+//! 10. [`acme`] and [`certificates`]: the certificate that browsers trust, and the cluster's own.
 //! 11. `ports`: the listening sockets.
 //! 12. `start`: assembles these components and spawns their tasks.
 
 pub mod acme;
+pub mod certificates;
 mod configured;
 mod error;
 pub mod feeds;
 pub mod members;
 pub mod monitor;
+mod notify;
 mod partitions;
 mod ports;
 pub mod query;
@@ -56,7 +58,7 @@ use overlay_scheduler::cpu_pool::CpuPool;
 use overlay_transport::connector::{SharedConnector, Tcp};
 use overlay_transport::received_writes::ReceivedWrites;
 use overlay_transport::services::{Hello, LinkKind};
-use overlay_transport::tls::TlsClient;
+use overlay_transport::tls::DirectoryClient;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
@@ -81,10 +83,11 @@ pub fn fingerprint(config: &Config) -> Fingerprint {
 /// Fails with `ID_IN_USE` if the node is already running at its configured address. Call this before starting it.
 pub async fn check_not_running(config: &Config, id: &NodeId) -> Result<(), NodeError> {
     let Some(address) = dial_address(config, id) else { return Ok(()) };
-    let key = key_file::read(config)?.unwrap_or_default();
+    // The start reports or replaces an unusable key.
+    let key = key_file::read(config).ok().flatten().unwrap_or_default();
     let link_address = address.clone();
     let connector: SharedConnector =
-        if config.uses_tls() { Arc::new(TlsClient::for_directory(&config.tls_dir())?) } else { Arc::new(Tcp) };
+        if config.uses_tls() { Arc::new(DirectoryClient(config.tls_dir())) } else { Arc::new(Tcp) };
     let link = PeerLink::new(connector, Arc::new(move || Some(link_address.clone())), key);
     let fingerprint = fingerprint(config).keys().clone();
     let hello = Hello { process_id: id.clone(), incarnation: 0, nonce: 0, fingerprint, kind: LinkKind::Configured };
@@ -104,7 +107,7 @@ pub struct Node {
     shutdown: watch::Receiver<Option<bool>>,
     log: Arc<LogStreams>,
     operator: Arc<monitor::operator::Operator>,
-    _threads: [BackgroundRuntime; 2],
+    _threads: [BackgroundRuntime; 3],
     http_address: Option<String>,
     data_warning: Option<String>,
 }

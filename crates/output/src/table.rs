@@ -192,6 +192,14 @@ pub fn format_count(number: u64) -> String {
     HumanCount(number).to_string()
 }
 
+/// Formats the first few items, followed by the number omitted.
+pub fn abbreviate<T: ToString>(items: &[T]) -> String {
+    const SHOWN_MAX: usize = 6;
+    let omitted_count = items.len().saturating_sub(SHOWN_MAX);
+    let shown = items.iter().take(SHOWN_MAX).map(T::to_string).collect::<Vec<_>>().join(" ");
+    if omitted_count == 0 { shown } else { format!("{shown} and {omitted_count} more") }
+}
+
 /// Formats a byte count with a binary unit, such as `1.5 KiB`.
 pub fn format_bytes(count: u64) -> String {
     match NumberPrefix::binary(count as f64) {
@@ -225,6 +233,12 @@ pub fn wrap(text: &str, width: usize) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn long_lists_are_shortened() {
+        assert_eq!(abbreviate(&["a", "b"]), "a b");
+        assert_eq!(abbreviate(&["a"; 9]), "a a a a a a and 3 more");
+    }
 
     #[test]
     fn columns_line_up() {

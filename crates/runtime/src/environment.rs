@@ -107,10 +107,10 @@ impl Threads {
         }
     }
 
-    /// Creates the runtime for probes.
-    pub fn probe_runtime(self) -> io::Result<BackgroundRuntime> {
+    /// Creates a runtime for tasks that no other work may delay, such as probes. `name` is that of its thread.
+    pub fn isolated_runtime(self, name: &str) -> io::Result<BackgroundRuntime> {
         match self {
-            Threads::Dedicated => BackgroundRuntime::for_probes(),
+            Threads::Dedicated => BackgroundRuntime::single_threaded(name),
             Threads::Shared => Ok(BackgroundRuntime::Shared(Handle::current())),
         }
     }

@@ -216,7 +216,8 @@ impl JournalFiles {
         if copy.number > first.number { copy } else { first }
     }
 
-    pub(crate) fn replay<S: DeserializeOwned, C: DeserializeOwned>(&self) -> Result<Replay<S, C>, StateError> {
+    /// Returns the snapshot and the changes of the newer file.
+    pub fn replay<S: DeserializeOwned, C: DeserializeOwned>(&self) -> Result<Replay<S, C>, StateError> {
         let file = self.newest();
         if file.values.first().is_none_or(Vec::is_empty) {
             return Ok(None);

@@ -7,6 +7,7 @@
 //! - [`memory_account`]: the process's memory budget.
 //! - [`state_dir`], [`state_disk`], [`journal`]: state that persists across restarts.
 //! - [`state_format`]: rejects state that is too old or too new.
+//! - [`problems`], [`disk_watch`]: the current faults that need a person, and those of the disk.
 //! - [`key_file`]: stores the cluster key.
 //! - [`version`]: the protocol version and the fingerprint of a build.
 //! - [`log`], [`log_stream`]: reading the log file and streaming it to clients.
@@ -28,6 +29,7 @@
 #![cfg_attr(test, allow(clippy::disallowed_methods))]
 
 pub mod change_signal;
+pub mod disk_watch;
 #[expect(clippy::disallowed_methods, reason = "provides the real clocks and randomness")]
 pub mod environment;
 pub mod injected_faults;
@@ -37,6 +39,7 @@ pub mod log;
 pub mod log_budget;
 pub mod log_stream;
 pub mod memory_account;
+pub mod problems;
 pub mod sql_threads;
 pub mod state_dir;
 pub mod state_disk;

@@ -58,7 +58,7 @@ const UPLOADS_DIR: &str = "uploads";
 const WAL_DIR: &str = "wal";
 const IMPORTS_DIR: &str = "imports";
 /// The parent of the nodes' directories.
-pub(crate) const NODES_DIR: &str = "nodes";
+pub const NODES_DIR: &str = "nodes";
 
 /// The maximum number of bytes read from a file. All of these files are small.
 const FILE_BYTES_MAX: u64 = 64 << 20;
@@ -433,6 +433,11 @@ pub fn local_fingerprint(config: &Config, id: &NodeId) -> Option<String> {
 /// Returns the member table that a local node stored last.
 pub fn local_joined_nodes(config: &Config, id: &NodeId) -> JoinedNodes {
     load_from(node_dir(config, id).join(JOINED_FILE)).ok().flatten().unwrap_or_default()
+}
+
+/// Returns the path of the journal that has a local node's catalog.
+pub fn catalog_path(config: &Config, id: &NodeId) -> PathBuf {
+    node_dir(config, id).join(CATALOG_FILE)
 }
 
 /// Returns whether a process holds the lock on the node's directory.

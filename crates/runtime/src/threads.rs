@@ -131,10 +131,10 @@ impl BackgroundRuntime {
         Ok(BackgroundRuntime::Dedicated(Some(runtime)))
     }
 
-    /// Starts the single-threaded runtime for probes.
-    pub fn for_probes() -> io::Result<BackgroundRuntime> {
+    /// Starts a runtime with one thread of this name.
+    pub fn single_threaded(name: &str) -> io::Result<BackgroundRuntime> {
         let mut builder = tokio::runtime::Builder::new_multi_thread();
-        builder.worker_threads(1).thread_name("probe").on_thread_start(init_io_thread).enable_all();
+        builder.worker_threads(1).thread_name(name).on_thread_start(init_io_thread).enable_all();
         Ok(BackgroundRuntime::Dedicated(Some(builder.build()?)))
     }
 

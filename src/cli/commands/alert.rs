@@ -23,18 +23,18 @@ pub enum AlertCommand {
   overlay alert add smoke --table air --aqi 151
   overlay alert add sensors --table air --health
   overlay alert add hot --sql "SELECT DISTINCT sensor FROM air WHERE temp > 60 AND time > now() - INTERVAL '10 min'""#)]
-    Add(AddArgs),
+    Add(Box<AddArgs>),
     /// List the alerts, their states and their firing rows
     List {
         /// Print JSON, which includes the statements
         #[arg(long)]
         json: bool,
     },
-    /// Send a test message, with the rows that fire now, to an alert's webhook
+    /// Send a test message, with the rows that fire now, to an alert's webhook or e-mail addresses
     ///
     /// The Leader sends it once. The exit code is 1 unless the receiver accepts it. It needs the role admin.
     Test { name: String },
-    /// Remove an alert, without notifying its webhook
+    /// Remove an alert, without sending a message
     Remove { name: String },
 }
 
@@ -43,6 +43,9 @@ pub enum AlertCommand {
 #[command(group = ArgGroup::new("condition").args(["sql", "silent", "aqi", "stuck", "health"]).required(true))]
 pub struct AddArgs {
     name: String,
+    /// The name that messages and the console show, such as "Smoke warning" [default: NAME]
+    #[arg(long, value_name = "TEXT")]
+    title: Option<String>,
     /// The table of a template; with --sql, the only table that must be fresh [default: all that it reads]
     #[arg(long, value_name = "NAME")]
     table: Option<String>,
@@ -73,26 +76,34 @@ pub struct AddArgs {
     /// Post one message to this address when instances start or end; needs the role admin
     #[arg(long, value_name = "URL")]
     webhook: Option<String>,
+    /// Mail that message to these addresses, separated by commas; `overlay notify set` names the mail server
+    #[arg(long, value_name = "ADDRESSES", conflicts_with = "webhook")]
+    email: Option<String>,
 }
 
 /// Runs an `overlay alert` subcommand.
 pub fn run(global: &GlobalArgs, command: AlertCommand) -> Result<Exit, CliError> {
     let manage = |request| call_leader(global, async |client| Ok(client.manage_objects(&request).await?.alerts));
     match command {
-        AlertCommand::Add(AddArgs {
-            name,
-            table,
-            silent,
-            aqi,
-            index,
-            stuck,
-            health,
-            sql,
-            every,
-            stale_after,
-            webhook,
-        }) => {
+        AlertCommand::Add(arguments) => {
+            let AddArgs {
+                name,
+                title,
+                table,
+                silent,
+                aqi,
+                index,
+                stuck,
+                health,
+                sql,
+                every,
+                stale_after,
+                webhook,
+                email,
+            } = *arguments;
             let alert = NewAlert {
+                title,
+                keeps_webhook: false,
                 sql,
                 table,
                 silent_s: silent,
@@ -102,12 +113,12 @@ pub fn run(global: &GlobalArgs, command: AlertCommand) -> Result<Exit, CliError>
                 health,
                 interval_s: every,
                 stale_after_s: stale_after,
-                webhook,
+                webhook: webhook.or(email.map(|addresses| format!("mailto:{addresses}"))),
             };
             let alerts = manage(ObjectRequest::AddAlert { name: name.clone(), alert })?;
             for AlertStatus { rule, .. } in alerts.iter().filter(|alert| alert.rule.name == name) {
                 let receiver =
-                    rule.webhook.as_ref().map_or("has no webhook".to_owned(), |url| format!("notifies {url}"));
+                    rule.webhook.as_ref().map_or("notifies nobody".to_owned(), |url| format!("notifies {url}"));
                 println!("{name} is evaluated every {} s, and {receiver}; see `overlay alert list`", rule.interval_s);
             }
         }
@@ -129,7 +140,7 @@ fn test(global: &GlobalArgs, name: String) -> Result<(), CliError> {
     let delivery = delivery.ok_or_else(|| CliError::new(Exit::FAILED, "the Leader did not report on the test"))?;
     if !delivery.is_accepted {
         let error = CliError::new(Exit::FAILED, format!("the test message was not delivered: {}", delivery.outcome));
-        return Err(error.hint("check that the Leader can reach the webhook, or add the alert again with another"));
+        return Err(error.hint("check the alert's webhook or mail server, and that the Leader can reach it"));
     }
     println!("{}\n\n{}", delivery.text, delivery.outcome);
     Ok(())

@@ -29,10 +29,7 @@ pub fn run(global: &GlobalArgs) -> Result<Exit, CliError> {
         Ok((client.status(CALL_TIMEOUT).await?, client.credential().clone(), client.uses_tls()))
     })?;
     let target = Target::read(global, &OverrideArgs::default()).ok().filter(|_| global.leader.is_empty());
-    let url = url(target.as_ref(), &status, uses_tls).ok_or_else(|| {
-        let hint = "remove \"http_port\": \"off\" from the configuration";
-        CliError::new(Exit::FAILED, "no reachable node serves HTTP").hint(hint)
-    })?;
+    let url = url(target.as_ref(), &status, uses_tls).ok_or_else(not_served)?;
     warn_if_not_built("there is no console");
     let Credential::Key(key) = credential else {
         println!("{url}");
@@ -46,6 +43,12 @@ pub fn run(global: &GlobalArgs) -> Result<Exit, CliError> {
          revokes it"
     );
     Ok(Exit::OK)
+}
+
+/// Returns the error for a cluster without a console.
+pub(super) fn not_served() -> CliError {
+    let hint = "remove \"http_port\": \"off\" from the configuration";
+    CliError::new(Exit::FAILED, "no reachable node serves HTTP").hint(hint)
 }
 
 /// Says how to get the console, if this build lacks it. `consequence` states what that means for the command.

@@ -124,7 +124,8 @@ fn add(global: &GlobalArgs, args: AddArgs) -> Result<(), CliError> {
         let unreadable = |error| CliError::new(Exit::USAGE, format!("cannot read the mapping {kind}: {error}"));
         mapping = Some(std::fs::read_to_string(path).map_err(unreadable)?);
     }
-    let device = Box::new(NewDevice { kind, mapping, table, team, position, status, gateway, broker, topic });
+    let device =
+        Box::new(NewDevice { kind, mapping, table, team, site_name: None, position, status, gateway, broker, topic });
     let mut printed_notes = BTreeSet::new();
     for name in names {
         let random_digits = key_file::generate().map_err(|error| CliError::from_error(Exit::FAILED, &error))?;

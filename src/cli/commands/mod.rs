@@ -18,6 +18,7 @@ pub(crate) mod get;
 pub(crate) mod host_cache;
 pub(crate) mod import;
 pub(crate) mod init;
+pub(crate) mod invite;
 pub(crate) mod job;
 pub(crate) mod local;
 pub(crate) mod logs;
@@ -26,6 +27,7 @@ pub(crate) mod members;
 pub(crate) mod metrics;
 pub(crate) mod metrics_table;
 pub(crate) mod node;
+pub(crate) mod notify;
 pub(crate) mod partitions;
 pub(crate) mod peers;
 pub(crate) mod publish;
@@ -176,6 +178,13 @@ pub enum Command {
     ///
     /// Every node serves the console at its address. Without this link it is read-only.
     Console,
+    /// Invite a person to the web console, or list or remove people
+    ///
+    /// Prints a link that works once. The browser that accepts it stays signed in until the person is removed.
+    #[command(after_help = "Examples:
+  overlay invite \"Maria Lopez\"
+  overlay invite \"Maria Lopez\" --remove")]
+    Invite(invite::InviteArgs),
     /// Find observations by parameter, value, date and area
     #[command(after_help = "Examples:
   overlay query PM2.5 5 35
@@ -213,9 +222,12 @@ pub enum Command {
   overlay table export sensors -o exported"#)]
     #[command(subcommand, alias = "dataset")]
     Table(TableCommand),
-    /// Watch the data, and call a webhook when something is wrong
+    /// Watch the data, and send a message when something is wrong
     #[command(subcommand)]
     Alert(alert::AlertCommand),
+    /// Report a failed disk or backup by e-mail or to a webhook
+    #[command(subcommand)]
+    Notify(notify::NotifyCommand),
     /// Repeat imports from AirNow, OpenAQ, Sensor.Community or a URL
     #[command(subcommand)]
     Job(job::JobCommand),
@@ -227,6 +239,7 @@ pub enum Command {
     /// Exit codes: 0 success, 1 no snapshot was added, 3 the snapshot omits the data that the output lists.
     #[command(after_help = "Examples:
   overlay backup /mnt/backups/overlay
+  overlay backup /media/usb/overlay --every 1d
   overlay backup s3://my-bucket/overlay --verify")]
     Backup(backup::BackupArgs),
     /// Load a backup into a cluster of any size

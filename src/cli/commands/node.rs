@@ -90,7 +90,14 @@ fn start(
     let mut choices_left = if is_unconfigured(global_args, arguments) { PORT_CHOICES_MAX - 1 } else { 0 };
     loop {
         let environment = Environment { console: overlay_console::FILES, ..Environment::system() };
-        match runtime.block_on(Node::start(Arc::clone(&target.config), &id, environment)) {
+        let config = Arc::clone(&target.config);
+        // A node that waits for its disk would not notice that its parent has gone.
+        let started = if arguments.while_stdin_open {
+            runtime.block_on(Node::start(config, &id, environment))
+        } else {
+            runtime.block_on(Node::start_when_writable(config, &id, environment))
+        };
+        match started {
             Ok(node) => return Ok((node, target, id)),
             Err(error) if choices_left > 0 && unconfigured::has_lost_port(arguments, &target.config, &error) => {
                 choices_left -= 1;

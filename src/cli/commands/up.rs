@@ -128,12 +128,12 @@ pub fn run(global_args: &GlobalArgs, arguments: &UpArgs) -> Result<Exit, CliErro
 fn ensure_key(target: &Target) -> Result<(), CliError> {
     let config = &target.config;
     // On loopback, the first node creates the key, and there is no other host to copy it to.
-    if config.is_on_loopback() {
+    if config.is_on_loopback() && !matches!(key_file::read(config), Err(KeyError::Malformed { .. })) {
         return Ok(());
     }
     let to_cli_error = |error: KeyError| CliError::from_error(Exit::USAGE, &error).hint(error.hint());
     let has_leader = spawn::local_ids(target).contains(&config.leader().id);
-    let is_new = key_file::read(config).map_err(to_cli_error)?.is_none();
+    let is_new = matches!(key_file::read(config), Ok(None));
     key_file::read_or_create(config, has_leader).map_err(to_cli_error)?;
     if is_new {
         let path = key_file::path(config);
@@ -238,6 +238,10 @@ pub async fn wait_until_serving(
                 Some(mut leader) if statuses.len() == target.config.processes.len() => {
                     // A gap may last until an operator ends it.
                     leader.partitions.retain(|partition| !partition.is_log_gap());
+                    // So may a damaged file that no other node can replace.
+                    if leader.members.len() == 1 {
+                        leader.partitions.retain(|partition| partition.quarantined.is_empty());
+                    }
                     status::not_ready_reason(&leader).is_none()
                 }
                 Some(leader) => statuses.iter().all(|status| is_ready_in_leader_status(&leader, status)),

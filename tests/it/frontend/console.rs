@@ -184,7 +184,7 @@ async fn changes_need_a_valid_session_and_a_post_from_the_same_origin() {
     let other = "Origin: https://other.example.org";
     for (path, _) in HTTP_ROUTES
         .iter()
-        .filter(|(_, permission)| matches!(permission, Permission::Append | Permission::Write | Permission::Admin))
+        .filter(|(_, permission)| !matches!(permission, Permission::Public | Permission::Status | Permission::Read))
     {
         let path = path.replace("{name}", "x");
         for headers in ["Accept: */*", &session(&cluster, 0), &format!("{operator}0")] {
@@ -204,7 +204,18 @@ async fn changes_need_a_valid_session_and_a_post_from_the_same_origin() {
         let status = send_request(address, &with_headers(&get(&path), &operator)).await.status;
         assert_eq!(
             status == 405,
-            !["/api/v1/session", "/api/v1/logs/x", "/api/v1/writes", "/api/v1/devices", "/query"].contains(&&*path),
+            ![
+                "/api/v1/session",
+                "/api/v1/logs/x",
+                "/api/v1/publish/x",
+                "/api/v1/writes",
+                "/api/v1/devices",
+                "/api/v1/people",
+                "/api/v1/backups",
+                "/api/v1/notifications",
+                "/query"
+            ]
+            .contains(&&*path),
             "{path}: {status}"
         );
     }

@@ -25,6 +25,8 @@ const OUTBOX_BYTES_MAX: usize = 160 << 10;
 const MESSAGE_CHARS_MAX: usize = 500;
 /// How long a notification is retried: one day.
 const RETRY_MS_MAX: u64 = 86_400_000;
+/// The age beyond which polluted air is announced again by a Leader that has not seen it yet: one day.
+const UNSEEN_EPISODE_MS_MAX: u64 = 86_400_000;
 /// The maximum length of a site's name, in characters.
 const NAME_CHARS_MAX: usize = 60;
 /// How long a row that can hover at a threshold must be absent before it ends: five readings of a usual sensor.
@@ -41,6 +43,9 @@ const TIME_ZONE: &str = "time_zone";
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AlertRule {
     pub name: String,
+    /// The text that people see instead of the name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub title: Option<String>,
     /// The SELECT whose rows fire.
     pub sql: String,
     pub interval_s: u32,
@@ -54,7 +59,7 @@ pub struct AlertRule {
     pub template: Option<Template>,
     /// A SELECT that returns a row with the text `problem` if the data is useless for `sql`.
     pub check: Option<String>,
-    /// The URL to which notifications are posted. Responses have only its origin.
+    /// The destination: the URL of a webhook, or `mailto:` and addresses. Responses have only a part of it.
     pub webhook: Option<String>,
     /// The team that is billed.
     pub team: Option<Team>,
@@ -181,6 +186,8 @@ struct Sighting {
     row: Row,
     /// The number of complete evaluations since.
     absences: u32,
+    /// The number of evaluations since, complete or not.
+    evaluations: u32,
 }
 
 impl Alert {
@@ -223,7 +230,10 @@ impl Alert {
         }
         let mut changed: Vec<Instance> = missing_from(&self.instances, &next).cloned().collect();
         for old in missing_from(&next, &self.instances) {
-            changed.push(Instance { ended_at: Some(now_ms), ..sightings.current(old) });
+            let has_restarted = next.iter().any(|new| new.kind == old.kind && new.row.labels == old.row.labels);
+            if !has_restarted {
+                changed.push(Instance { ended_at: Some(now_ms), ..sightings.current(old) });
+            }
         }
         // The next Leader may end an instance without seeing its row, and must know the site's name and whether it is private.
         let has_edited_site = self.instances.iter().zip(&next).any(|(old, new)| old.row.site() != new.row.site());
@@ -262,7 +272,15 @@ impl Alert {
                     instances.push(instance.clone());
                 }
             } else if let Some(row) = instance.row.find_in(rows) {
-                instances.push(Instance { row: row.clone(), ..instance.clone() });
+                // Lost rows can be a problem for ever, which must not hide the next episode.
+                let has_returned = problem.is_some() && sightings.would_have_ended(instance);
+                // Nor must an outage, during which the air may have been clean.
+                let may_have_returned = matches!(self.rule.template, Some(Template::Aqi { .. }))
+                    && !sightings.by_id.contains_key(&instance.id)
+                    && now_ms.abs_diff(instance.started_at) > UNSEEN_EPISODE_MS_MAX;
+                if !has_returned && !may_have_returned {
+                    instances.push(Instance { row: row.clone(), ..instance.clone() });
+                }
             } else if problem.is_some() || sightings.outlasts_an_absence(instance) {
                 instances.push(sightings.current(instance));
             }
@@ -314,10 +332,11 @@ impl Sightings {
         let mut next = Sightings { absences_to_end: self.absences_to_end, by_id: BTreeMap::new() };
         for instance in instances.iter().filter(|instance| instance.is_row()) {
             if let Some(row) = instance.row.find_in(&evaluation.rows) {
-                next.by_id.insert(instance.id.clone(), Sighting { row: row.clone(), absences: 0 });
+                next.by_id.insert(instance.id.clone(), Sighting { row: row.clone(), absences: 0, evaluations: 0 });
             } else if let Some(earlier) = self.by_id.get(&instance.id) {
                 let absences = earlier.absences.saturating_add(u32::from(evaluation.problem.is_none()));
-                next.by_id.insert(instance.id.clone(), Sighting { row: earlier.row.clone(), absences });
+                let evaluations = earlier.evaluations.saturating_add(1);
+                next.by_id.insert(instance.id.clone(), Sighting { row: earlier.row.clone(), absences, evaluations });
             }
         }
         if is_within_limits(&next.all_current(instances)) {
@@ -338,6 +357,12 @@ impl Sightings {
     fn current(&self, instance: &Instance) -> Instance {
         let row = self.by_id.get(&instance.id).map_or(&instance.row, |sighting| &sighting.row);
         Instance { row: row.clone(), ..instance.clone() }
+    }
+
+    /// Returns whether a row has been absent for long enough to end, had the data been complete.
+    fn would_have_ended(&self, instance: &Instance) -> bool {
+        let evaluations_min = self.absences_to_end.max(ABSENCES_MIN);
+        self.by_id.get(&instance.id).is_some_and(|sighting| sighting.evaluations >= evaluations_min)
     }
 
     fn outlasts_an_absence(&self, instance: &Instance) -> bool {

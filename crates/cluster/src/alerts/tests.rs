@@ -18,6 +18,7 @@ impl Leader {
     fn new(template: Option<Template>, interval_s: u32) -> Leader {
         let rule = AlertRule {
             name: "test".to_owned(),
+            title: None,
             sql: String::new(),
             interval_s,
             table: None,
@@ -195,4 +196,25 @@ fn a_new_webhook_hears_of_undelivered_ends_and_of_all_that_fires() {
     let rule = AlertRule { webhook: Some("http://127.0.0.2/".to_owned()), ..leader.alert.rule.clone() };
     leader.alert.redefine(rule, &Pages::default(), 3);
     assert_eq!(leader.deliver(), ["-a =2", "+b +c =2"]);
+}
+
+#[test]
+fn second_episode_on_incomplete_data_fires_without_an_end_of_the_first() {
+    let mut leader = Leader::new(None, ABSENCE_S);
+    for (now_ms, site) in (0..).zip([Some("a"), None, Some("a"), None, None, Some("a"), Some("a")]) {
+        let problem = Some((InstanceKind::NoData, "gap".to_owned()));
+        leader.evaluate(&Evaluation { problem, ..rows(site) }, now_ms);
+    }
+    assert_eq!(leader.deliver(), ["+a +gap =1", "+a =1"]);
+}
+
+#[test]
+fn polluted_air_fires_again_after_a_restart_only_if_it_began_over_a_day_ago() {
+    let mut leader = Leader::new(Some(Template::Aqi { index: AirIndex::Us, lowest: 101 }), 60);
+    for (now_ms, messages) in [(0, 1), (UNSEEN_EPISODE_MS_MAX, 0), (UNSEEN_EPISODE_MS_MAX + 1, 1)] {
+        leader = Leader::of(leader.alert);
+        leader.evaluate(&rows(["a"]), now_ms);
+        leader.evaluate(&rows(["a"]), now_ms + 2 * UNSEEN_EPISODE_MS_MAX);
+        assert_eq!(leader.deliver(), vec!["+a =1"; messages]);
+    }
 }

@@ -438,6 +438,7 @@ impl TableCatalog {
             version.partitions.sort_by_key(|partition| partition.metadata.id);
         }
         entry.forget_expired_sources();
+        entry.closed_logs.retain(|closed| closed.lost_s.is_none_or(|times| times.max >= retention.limit_s(unix_ms)));
         if !remainders.is_empty() {
             self.record(name, &mut entry, ChangeKind::Retention, RowCounts::default(), author);
         }

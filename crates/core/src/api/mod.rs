@@ -13,6 +13,7 @@
 //! - [`status`]: a node's view of itself and of the cluster.
 //! - [`snapshot`]: the live view of the cluster and its queries.
 //! - [`write_report`]: the recent refusals of writes, and the last write of each token.
+//! - [`problem`]: the faults of a node that need a person.
 //! - [`metrics`]: metric definitions.
 //! - [`histogram`]: the distribution of durations.
 //! - [`prometheus`]: formats metrics for Prometheus.
@@ -20,6 +21,7 @@
 pub mod failure;
 pub mod histogram;
 pub mod metrics;
+pub mod problem;
 pub mod prometheus;
 pub mod query_id;
 pub mod reason;

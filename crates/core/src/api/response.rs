@@ -107,7 +107,15 @@ pub struct CoverageSummary {
     pub unassigned_days: Vec<UnassignedDays>,
 }
 
+/// The code of a gap that is one of the [lost](crate::pinned_table::PinnedTable::lost) partitions of its table.
+pub const LOST_CODE: &str = "LOST";
+
 impl CoverageSummary {
+    /// Returns whether every gap has the [`LOST_CODE`], so that the result lacks no row that makes a site private.
+    pub fn lacks_only_lost_rows(&self) -> bool {
+        self.gaps.iter().all(|gap| gap.code == LOST_CODE)
+    }
+
     /// Returns whether the result covers all relevant partitions of the cluster. Unassigned days are not part of the
     /// cluster's data, so they do not make a result incomplete.
     pub fn is_complete(&self) -> bool {

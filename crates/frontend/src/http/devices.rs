@@ -75,7 +75,7 @@ fn message(head: &Parts, mut body: Bytes) -> Result<DeviceMessage, Failure> {
             ));
         }
     }
-    Ok(DeviceMessage { topic: topic(&head.uri), body, received_ns: None })
+    Ok(DeviceMessage { topic: topic(&head.uri), body, received_ns: None, is_replayed: false })
 }
 
 /// Returns the path after the route and the query, without the parts that hold a token.

@@ -11,11 +11,13 @@
 //! - `tables` lists tables and serves uploads, and `history` lists and reverts their changes.
 //! - `setup` declares and publishes them, and `networks` serves their flags, sites and calibrations.
 //! - `line_protocol` serves the clients of InfluxDB, and `devices` those that send JSON or forms.
+//! - `people` serves invitations.
 //! - `request_repair` corrects the paths that devices send.
 //! - [`basemap`] serves the background of maps.
-//! - `health` checks that all data is available.
+//! - `health` checks that data is available and can be stored, and `notifications` serves problems and their messages.
 //! - `console` serves the files of the web console, and `cluster` the routes that observe and operate the cluster.
 
+mod backups;
 pub mod basemap;
 mod byte_ranges;
 mod cluster;
@@ -27,8 +29,10 @@ mod health;
 mod history;
 pub(crate) mod line_protocol;
 mod networks;
+mod notifications;
 mod objects;
 mod parameters;
+mod people;
 pub(crate) mod request_repair;
 mod retained_results;
 mod setup;
@@ -158,7 +162,9 @@ fn handlers() -> impl Iterator<Item = (String, MethodRouter<Arc<HttpFrontend>>)>
         ("/api/v1/undo/{name}", post(history::undo)),
         ("/api/v1/test-alert/{name}", post(objects::test_alert)),
         ("/api/v1/declare/{name}", post(setup::declare)),
-        ("/api/v1/publish/{name}", post(setup::publish).delete(setup::publish)),
+        ("/api/v1/publish/{name}", get(setup::settings).post(setup::publish).delete(setup::publish)),
+        ("/api/v1/preview/{name}", post(setup::preview)),
+        ("/preview", get(setup::preview_page)),
         ("/api/v1/openapi.json", get(|| async { ([(header::CONTENT_TYPE, "application/json")], OPENAPI) })),
         ("/api/v1/status", get(status)),
         ("/metrics", get(metrics)),
@@ -173,6 +179,9 @@ fn handlers() -> impl Iterator<Item = (String, MethodRouter<Arc<HttpFrontend>>)>
         .chain(cluster::routes())
         .chain(networks::routes())
         .chain(objects::routes())
+        .chain(notifications::routes())
+        .chain(backups::routes())
+        .chain(people::routes())
         .chain(devices::management_routes())
         .map(|(path, handler)| (path.to_owned(), handler))
         .chain(extension_routes)

@@ -52,6 +52,11 @@ impl Login {
             true => access.authorize_operator(password),
             false => access.authorize_reader(&self.caller, password).await,
         };
+        if principal.is_ok()
+            && let Some(lease) = &self.caller.lease
+        {
+            lease.mark_authorized();
+        }
         principal.map_err(|failure| Error::from(failure).fatal())
     }
 

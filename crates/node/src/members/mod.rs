@@ -2,10 +2,11 @@
 //!
 //! - `join` admits nodes and serves the other requests about members, and `identity` keeps their ids unique.
 //! - `leave` removes nodes, and [`retirement`] disposes of their files.
-//! - `token_requests` lists, creates and revokes access tokens.
+//! - `token_requests` lists, creates and revokes access tokens, and `people` manages invitations.
 
 pub(crate) mod identity;
 pub(crate) mod join;
 pub(crate) mod leave;
+pub(crate) mod people;
 pub mod retirement;
 pub(crate) mod token_requests;

@@ -227,7 +227,10 @@ impl QueryPlanner {
                 }
                 self.tails.serve(&snapshot);
             }
-            let sources = Vec::from_iter(plan.partitions.iter().map(|id| snapshot.source_of(*id)));
+            let mut sources = Vec::from_iter(plan.partitions.iter().map(|id| snapshot.source_of(*id)));
+            if let Some(loader) = self.loader.get().filter(|_| !self.is_starting()) {
+                sources.retain(|id| !loader.writer.is_lost(id));
+            }
             match self.wait_reason(&catalog, &sources) {
                 None => return Ok(ReadyPlan { snapshot, context, plan, planning_time }),
                 Some(WaitReason::PartitionUnavailable) if is_wait_over => {

@@ -24,7 +24,8 @@ use super::table_health::TableHealth;
 use crate::configured::local_datasets::HostData;
 use crate::query::runner::QueryRunner;
 use crate::write::live::LiveTables;
-use crate::write::live::tail::{QuerySnapshot, log_partition};
+use crate::write::live::gaps::log_partition;
+use crate::write::live::tail::QuerySnapshot;
 
 /// The sources of a node's status and metrics.
 #[derive(Clone)]

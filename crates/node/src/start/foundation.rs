@@ -25,6 +25,7 @@ use tokio::sync::watch;
 
 use super::startup_error;
 use crate::acme::Renewer;
+use crate::certificates::Watcher;
 use crate::configured::local_datasets::HostData;
 use crate::ports::Port;
 use crate::replicas::open_store;
@@ -41,6 +42,8 @@ pub struct Foundation {
     pub plain_listener: Arc<dyn Listener>,
     pub key: ClusterKey,
     pub tls: Option<NodeTls>,
+    /// Provides the certificate of `tls`.
+    pub certificates: Option<Arc<Mutex<Watcher>>>,
     /// `None` unless the node obtains a certificate by ACME.
     pub renewer: Option<Renewer>,
     pub node: Arc<NodeContext>,
@@ -77,7 +80,13 @@ impl Foundation {
         let fingerprint = fingerprint(&config);
         let state_dir = StateDir::open(&config, fingerprint.clone(), id, &environment.disk)?;
         let key = key_file::read_or_create(&config, config.leader().host == process.host)?;
-        let tls = config.uses_tls().then(|| NodeTls::open(&config.tls_dir(), &process.host)).transpose()?;
+        let certificates = config.uses_tls().then(|| {
+            let problems = Arc::clone(state_dir.disk().problems());
+            let mut watcher = Watcher::new(&config.state_dir, &process.host, &config.http_hosts, problems);
+            watcher.check((environment.wall_clock)());
+            Arc::new(Mutex::new(watcher))
+        });
+        let tls = certificates.as_ref().map(|watcher| watcher.lock().tls.clone());
         let plain_listener = Arc::clone(&environment.listener);
         if let Some(tls) = &tls {
             environment.listener = Arc::new(tls.clone());
@@ -94,7 +103,7 @@ impl Foundation {
             port = port.with_unix_socket(&config);
             environment.connector = UnixSocketFirst::with_fallback(environment.connector, &config.state_dir);
         }
-        let probe_runtime = environment.threads.probe_runtime().map_err(|error| startup_error(&error))?;
+        let probe_runtime = environment.threads.isolated_runtime("probe").map_err(|error| startup_error(&error))?;
         let gossip = GossipPort::open(&process, port.number, &environment, probe_runtime.handle())
             .await
             .map_err(|BindError { address, source }| NodeError::Listen { id: id.clone(), address, source })?;
@@ -136,6 +145,7 @@ impl Foundation {
             plain_listener,
             key,
             tls,
+            certificates,
             renewer,
             node,
             data,

@@ -8,12 +8,15 @@
 //! - `tables` builds the components that write tables and keep their replicas.
 //! - `services` builds the handlers for calls from clients, peers and the console.
 //! - `servers` serves them on the node's ports.
+//!
+//! `standby` waits for a disk on which the node cannot start.
 
 mod foundation;
 mod links;
 mod queries;
 mod servers;
 mod services;
+mod standby;
 mod tables;
 
 use std::sync::Arc;
@@ -31,6 +34,7 @@ use self::links::Links;
 use self::services::Services;
 use self::tables::Tables;
 use crate::members::identity::maintain_identity;
+use crate::notify::notifier::Notifier;
 use crate::replicas::garbage::GarbageCollector;
 use crate::write::queues::Queues;
 use crate::{Node, NodeError};
@@ -42,6 +46,37 @@ impl Node {
     /// Starts the configured node `id`. When this returns, the node is serving, though it may still be waiting for the
     /// Leader's placement.
     pub async fn start(config: Arc<Config>, id: &NodeId, environment: Environment) -> Result<Node, NodeError> {
+        let notifier = new_notifier(&config, id, &environment);
+        Node::start_with(config, id, environment, notifier).await
+    }
+
+    /// Like [`Node::start`], but if the disk is full, read-only or failing, reports that and tries until it works.
+    pub async fn start_when_writable(
+        config: Arc<Config>,
+        id: &NodeId,
+        environment: Environment,
+    ) -> Result<Node, NodeError> {
+        // The running node keeps it, and thus reports the recovery.
+        let notifier = new_notifier(&config, id, &environment);
+        let mut is_announced = false;
+        loop {
+            let started = Node::start_with(Arc::clone(&config), id, environment.clone(), Arc::clone(&notifier)).await;
+            let Err(error) = started else { return started };
+            let Some(fault) = standby::fault_to_await(&error, &config, id) else { return Err(error) };
+            if !is_announced {
+                standby::announce(&error);
+                is_announced = true;
+            }
+            standby::report_and_pause(fault, &notifier, &config, id).await;
+        }
+    }
+
+    async fn start_with(
+        config: Arc<Config>,
+        id: &NodeId,
+        environment: Environment,
+        notifier: Arc<Notifier>,
+    ) -> Result<Node, NodeError> {
         let (shutdown, shutdown_receiver) = watch::channel(None);
         let (close_connections, closing) = watch::channel(false);
         let (foundation, sockets) = Foundation::open(config, id, environment, shutdown, closing).await?;
@@ -58,7 +93,7 @@ impl Node {
         let queues = Arc::new(queues);
         let runner = Arc::new(queries::runner(&foundation, &links, &queues, &plan_runtime)?);
         let tables = Tables::open(&foundation, &links, &runner, queues)?;
-        let services = Services::new(&foundation, &links, &runner, &tables);
+        let services = Services::new(&foundation, &links, &runner, &tables, &notifier);
 
         let mut tasks = Tasks::new();
         let access = servers::access_control(&foundation, sockets.main.number);
@@ -83,6 +118,10 @@ impl Node {
         tasks.spawn(services.alerts.run().map(|never| match never {}));
         tasks.spawn(services.jobs.run().map(|never| match never {}));
         tables.spawn_storage_tasks(&mut tasks, &runner.relay, new_queues, garbage);
+        tasks.spawn(Arc::clone(&notifier).follow_cluster(Arc::clone(node)).map(|never| match never {}));
+        let notify_runtime = environment.threads.isolated_runtime("notify").map_err(|error| startup_error(&error))?;
+        let disk = Arc::clone(node.membership.state_dir().disk());
+        tasks.spawn_on(notifier.run(disk).map(|never| match never {}), notify_runtime.handle());
         health.set_serving(true).await;
         let data_warning = data.as_ref().and_then(|data| data.source_warning());
         Ok(Node {
@@ -96,11 +135,16 @@ impl Node {
             shutdown: shutdown_receiver,
             log: services.log,
             operator: services.operator,
-            _threads: [plan_runtime, foundation.probe_runtime],
+            _threads: [plan_runtime, foundation.probe_runtime, notify_runtime],
             http_address,
             data_warning,
         })
     }
+}
+
+fn new_notifier(config: &Config, id: &NodeId, environment: &Environment) -> Arc<Notifier> {
+    let host = config.process(id).map_or("", |process| process.host.as_str());
+    Arc::new(Notifier::new(id, host, Arc::clone(&environment.wall_clock)))
 }
 
 fn startup_error(error: &dyn std::fmt::Display) -> NodeError {

@@ -15,6 +15,7 @@ use overlay_transport::authentication::Authenticator;
 use super::Tasks;
 use super::foundation::Foundation;
 use super::services::Endpoints;
+use crate::certificates::Watcher;
 use crate::ports::Port;
 use crate::services::objects::subscriptions;
 use crate::{NodeError, ports};
@@ -102,11 +103,10 @@ pub fn serve_http(
 
 /// Spawns the tasks that watch and renew the node's certificates, if it has any.
 pub fn spawn_tls_tasks(tasks: &mut Tasks, foundation: &Foundation) {
-    if let Some(tls) = &foundation.tls {
-        tasks.spawn(tls.clone().warn_before_expiry().map(|never| match never {}));
-        tasks.spawn(tls.clone().reload_on_change().map(|never| match never {}));
+    if let Some(watcher) = &foundation.certificates {
+        tasks.spawn(Watcher::run(Arc::clone(watcher), foundation.environment.clone()).map(|never| match never {}));
     }
     if let Some(renewer) = &foundation.renewer {
-        tasks.spawn(renewer.clone().run().map(|never| match never {}));
+        tasks.spawn(renewer.clone().run(Arc::clone(foundation.node.problems())).map(|never| match never {}));
     }
 }

@@ -19,6 +19,7 @@ use crate::members::leave::DepartureManager;
 use crate::monitor::Monitor;
 use crate::monitor::operator::Operator;
 use crate::monitor::system_tables::SystemTables;
+use crate::notify::notifier::Notifier;
 use crate::query::direct_read::DirectReads;
 use crate::query::forwarding::QueryForwarder;
 use crate::query::mesh;
@@ -67,7 +68,13 @@ pub struct Endpoints {
 
 impl Services {
     /// Builds the handlers, and gives the planner the `system` schema.
-    pub fn new(foundation: &Foundation, links: &Links, runner: &Arc<QueryRunner>, tables: &Tables) -> Services {
+    pub fn new(
+        foundation: &Foundation,
+        links: &Links,
+        runner: &Arc<QueryRunner>,
+        tables: &Tables,
+        notifier: &Arc<Notifier>,
+    ) -> Services {
         let Foundation { config, process, environment, key, tls, node, data, .. } = foundation;
         let Tables { writer, live, .. } = tables;
         let connector = &environment.connector;
@@ -110,6 +117,7 @@ impl Services {
             node: Arc::clone(node),
             lines: LineWriter::new(Arc::clone(writer), Arc::clone(live), Arc::clone(&status_view.lines_rejected)),
             instruments: Arc::clone(&instruments),
+            records: Arc::clone(&writer.devices),
         });
         let devices: Devices = Arc::clone(&messages) as _;
         let device_routes = overlay_frontend::device_routes(Arc::clone(&messages) as _, Arc::clone(&devices));
@@ -118,8 +126,10 @@ impl Services {
             None if process.http_port == HttpPort::Off => None,
             None => Some(format!("{}://{}/", if tls.is_some() { "https" } else { "http" }, node.address)),
         };
-        let alerts = Arc::new(Alerts::new(Arc::clone(writer), Arc::clone(&leader_only) as _, web_root));
+        let alerts =
+            Arc::new(Alerts::new(Arc::clone(writer), Arc::clone(&leader_only) as _, Arc::clone(notifier), web_root));
         let jobs = Arc::new(Jobs {
+            backups: Default::default(),
             writer: Arc::clone(writer),
             // Only this service runs statements that write.
             queries: Arc::clone(&any_node) as _,
@@ -137,6 +147,7 @@ impl Services {
             writer: Arc::clone(writer),
             alerts: Arc::clone(&alerts),
             jobs: Arc::clone(&jobs),
+            people: Default::default(),
             devices: DeviceManager {
                 writer: Arc::clone(writer),
                 instruments,
@@ -159,12 +170,14 @@ impl Services {
         let http_routes = match process.http_port {
             HttpPort::Off => Router::new(),
             HttpPort::Default | HttpPort::Fixed(_) => {
-                let public = Arc::new(PublicCache::new(Arc::clone(node), Arc::clone(&clients.any_node)));
+                let records = Arc::clone(&writer.devices);
+                let public = Arc::new(PublicCache::new(Arc::clone(node), Arc::clone(&clients.any_node), records));
                 let others = HttpServices {
                     operator: Arc::clone(&operator) as _,
                     objects,
                     public,
                     networks: Arc::new(NetworkApi {
+                        console: environment.console,
                         writer: Arc::clone(writer),
                         queries: Arc::clone(&clients.any_node),
                         connector: Arc::clone(connector),

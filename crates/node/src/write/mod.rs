@@ -2,7 +2,8 @@
 //!
 //! Each module imports only those that precede it in this list, which `tests/it/architecture.rs` checks:
 //!
-//! 1. `queues`, `batch`, `locks` and `expiry_clock`: the state that writes share. `fence`: ends abandoned requests.
+//! 1. `queues`, `batch`, `locks`, `expiry_clock` and `device_records`: the state that writes share.
+//!    `fence`: ends abandoned requests.
 //! 2. `writer`: holds that state, and runs and bills the work of writes.
 //! 3. `permissions` and `adoption`: what a token may do, and how a write treats a configured table.
 //! 4. `workspace`: the partitions that one write has received or computed.
@@ -15,6 +16,7 @@
 
 mod adoption;
 mod batch;
+pub(crate) mod device_records;
 pub mod entry;
 mod expiry_clock;
 pub(crate) mod fence;

@@ -214,6 +214,11 @@ impl Screening {
 }
 
 impl Pause {
+    /// Returns the id of the table's log, which is empty, if it has one.
+    pub fn log(&self) -> Option<u64> {
+        self.log
+    }
+
     /// Fails if another Leader has opened a log since the pause began.
     pub fn check(&self, catalog: &TableCatalog) -> Result<(), Failure> {
         // The queue has resumed to recover that log, and may have closed it already.

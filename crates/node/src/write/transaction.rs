@@ -26,7 +26,6 @@ use arrow::array::RecordBatch;
 use futures::future::{BoxFuture, join_all};
 use overlay_cluster::tables::{
     Author, ChangeId, ChangeKind, ChangeSummary, PartitionWrite, Proposal, TableCatalog, TableLog, TableVersion,
-    describe_gap,
 };
 use overlay_core::PartitionId;
 use overlay_core::api::failure::Failure;
@@ -249,8 +248,8 @@ impl<'a> Transaction<'a> {
 
     /// Fails if the table may lack rows, which a change that removes or edits rows would have to see.
     pub fn check_no_gap(&self) -> Result<(), Failure> {
-        let Some(log) = self.catalog.entry(self.table()).and_then(|entry| entry.gaps().next()) else { return Ok(()) };
-        let failure = self.writer.node.fail(Reason::MissingPartitions, describe_gap(self.table(), &log.nodes));
+        let Some(gap) = self.catalog.entry(self.table()).and_then(|entry| entry.first_gap()) else { return Ok(()) };
+        let failure = self.writer.node.fail(Reason::MissingPartitions, gap.describe(self.table()));
         Err(Failure { dates: vec![LOG_GAP_DATE.to_owned()], ..failure })
     }
 

@@ -17,6 +17,7 @@ use overlay_sql::policy;
 use overlay_storage::PartitionReplica;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
+use super::device_records::DeviceRecords;
 use super::expiry_clock::ExpiryClock;
 use super::locks::Locks;
 use super::queues::Queues;
@@ -44,6 +45,7 @@ pub struct TableWriter {
     pub queues: Arc<Queues>,
     /// Schedules and bills the CPU time of writes together with that of queries.
     pub billing: Arc<Billing>,
+    pub(crate) devices: Arc<DeviceRecords>,
     pub(super) locks: Locks,
     pub(super) expiry_clock: ExpiryClock,
     small_rewrite_slots: Semaphore,
@@ -67,6 +69,7 @@ impl TableWriter {
     ) -> TableWriter {
         TableWriter {
             node: Arc::clone(&transfers.node),
+            devices: Arc::new(DeviceRecords::load(Arc::clone(&transfers.node))),
             transfers,
             logs,
             queues,
@@ -128,6 +131,26 @@ impl TableWriter {
     pub fn has_intact_partition(&self, id: &PartitionId) -> bool {
         let is_uploaded = self.transfers.uploads.entry(id).is_some();
         is_uploaded || (self.partition_metadata(id).is_some() && !self.transfers.is_only_in_memory(id))
+    }
+
+    /// Returns whether this is the only node, and has no intact file of an imported partition.
+    pub fn is_only_file_damaged(&self, id: &PartitionId) -> bool {
+        let membership = &self.node.membership;
+        let Some(replicas) = self.transfers.data.as_ref().map(|data| data.replicas()) else { return false };
+        replicas.is_quarantined(id)
+            && self.transfers.uploads.entry(id).is_none()
+            && replicas.get(id).is_none()
+            && membership.topology().members.len() == 1
+            && membership.placement().current().is_some_and(|placement| placement.added.contains(id))
+    }
+
+    /// Like [`TableWriter::is_only_file_damaged`], if the rows are not in memory either. Only a backup has them then.
+    pub fn is_lost(&self, id: &PartitionId) -> bool {
+        self.is_only_file_damaged(id)
+            && self.node.membership.with_announcements(|announcements| {
+                let own = announcements.get(self.node.me());
+                own.is_some_and(|own| own.loaded_partitions.binary_search(id).is_err() || own.on_disk.contains(id))
+            })
     }
 
     /// Returns the Unix time in seconds before which incoming rows have expired, if the table has a retention period.

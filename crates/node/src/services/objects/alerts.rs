@@ -10,7 +10,7 @@ use std::time::Duration;
 use arrow::datatypes::{DataType, Field};
 use overlay_air_quality::health::REASON_COLUMN;
 use overlay_air_quality::monitoring::alert_text::{self, Purpose};
-use overlay_air_quality::monitoring::{is_table_or_view, silence_digest, upgrade, with_hysteresis};
+use overlay_air_quality::monitoring::{all_clear, is_table_or_view, silence_digest, upgrade, with_hysteresis};
 use overlay_cluster::alerts::{
     Alert, AlertRule, Evaluation, INSTANCES_MAX, Instance, InstanceKind, Notification, Pages, Row, Sightings, Template,
     repeated_labels,
@@ -24,6 +24,7 @@ use overlay_core::api::table_scope::TableScope;
 use overlay_core::network::Network;
 use overlay_frontend::json_rows::{self, JsonRows};
 use overlay_runtime::periodic;
+use overlay_runtime::problems::ProblemKind;
 use overlay_sql::views::names_read;
 use overlay_transport::objects::{AlertState, AlertStatus, InstanceStatus, TestDelivery};
 use overlay_transport::principal::Principal;
@@ -34,8 +35,9 @@ use tokio::sync::Notify;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep};
 
-use super::webhook::Webhook;
-use super::{invalid, web_origin};
+use super::{invalid, webhook};
+use crate::notify::channels::masked;
+use crate::notify::notifier::Notifier;
 use crate::query::service::ALERTS_CLIENT;
 use crate::write::entry::objects::update_object;
 use crate::write::writer::TableWriter;
@@ -57,6 +59,7 @@ const REUSE_TIME_MAX: Duration = Duration::from_secs(3600);
 pub struct Alerts {
     writer: Arc<TableWriter>,
     pub(super) queries: Arc<dyn ClientService>,
+    pub(super) notifier: Arc<Notifier>,
     /// The URL of the console, unless this node knows none.
     web_root: Option<String>,
     /// The alerts that this node runs, by name.
@@ -70,6 +73,9 @@ struct Running {
     sightings: Mutex<Sightings>,
     delivery_error: Mutex<Option<String>>,
     has_changed: Notify,
+    /// The state of the alert while the disk cannot store it. Its notifications are sent nevertheless.
+    unstored: Mutex<Option<Alert>>,
+    update_lock: tokio::sync::Mutex<()>,
 }
 
 #[derive(Clone)]
@@ -89,8 +95,13 @@ struct KnownSilence {
 
 impl Alerts {
     /// Creates the runner. `web_root` is the URL of the console, with a final slash.
-    pub fn new(writer: Arc<TableWriter>, queries: Arc<dyn ClientService>, web_root: Option<String>) -> Alerts {
-        Alerts { writer, queries, web_root, running: Mutex::default() }
+    pub fn new(
+        writer: Arc<TableWriter>,
+        queries: Arc<dyn ClientService>,
+        notifier: Arc<Notifier>,
+        web_root: Option<String>,
+    ) -> Alerts {
+        Alerts { writer, queries, notifier, web_root, running: Mutex::default() }
     }
 
     /// Runs a task for each alert whenever this node leads, until it stops.
@@ -111,13 +122,18 @@ impl Alerts {
                 }
                 is_wanted && !task.is_finished()
             });
+            self.writer.node.problems().retain(ProblemKind::Delivery, |name| running.contains_key(name));
             for Alert { rule, .. } in alerts {
                 running.entry(rule.name.clone()).or_insert_with(|| {
-                    let last = Mutex::default();
-                    let delivery_error = Mutex::default();
-                    let sightings = Mutex::new(Sightings::new(&upgrade(&rule)));
-                    let has_changed = Notify::new();
-                    let running = Arc::new(Running { rule, last, sightings, delivery_error, has_changed });
+                    let running = Arc::new(Running {
+                        sightings: Mutex::new(Sightings::new(&upgrade(&rule))),
+                        rule,
+                        last: Mutex::default(),
+                        delivery_error: Mutex::default(),
+                        has_changed: Notify::new(),
+                        unstored: Mutex::default(),
+                        update_lock: tokio::sync::Mutex::default(),
+                    });
                     (Arc::clone(&running), tasks.spawn(Arc::clone(&self).run_one(running)))
                 });
             }
@@ -127,7 +143,7 @@ impl Alerts {
     /// Describes an alert. It is `ok` only after a recent evaluation of complete data. `stale` is the reason why this
     /// node may not be the current Leader.
     pub(super) fn status(&self, alert: Alert, stale: Option<&Failure>) -> AlertStatus {
-        let Alert { rule, instances, outbox, dropped } = alert;
+        let Alert { rule, instances, outbox, dropped } = self.newest(alert);
         let running = self.find_running(&rule);
         let sightings = running.as_ref().map(|running| running.sightings.lock().clone()).unwrap_or_default();
         let last = running.as_ref().and_then(|running| running.last.lock().clone());
@@ -145,7 +161,7 @@ impl Alerts {
             None if last.as_ref().is_some_and(|last| last.ended.elapsed() <= age_max) => AlertState::Ok,
             None => AlertState::Pending,
         };
-        let rule = AlertRule { webhook: rule.webhook.as_deref().and_then(web_origin), ..upgrade(&rule) };
+        let rule = AlertRule { webhook: rule.webhook.as_deref().map(masked), ..upgrade(&rule) };
         let unix_ms = self.writer.node.membership.unix_ms();
         alert_text::sort_worst_first(rule.template, &mut rows);
         let mut instances = Vec::new();
@@ -190,7 +206,10 @@ impl Alerts {
     pub(super) async fn test(&self, mut alert: Alert) -> Result<TestDelivery, Failure> {
         let rule = upgrade(&alert.rule);
         let Some(url) = &rule.webhook else {
-            return Err(invalid(format!("the alert {} has no webhook; add it again with --webhook URL", rule.name)));
+            return Err(invalid(format!(
+                "the alert {} has no webhook; add it again with --webhook or --email",
+                rule.name
+            )));
         };
         let evaluation = self.evaluate(&with_hysteresis(&rule, &self.current_instances(&alert))).await;
         let pages = self.pages(&rule);
@@ -199,7 +218,7 @@ impl Alerts {
         alert.apply(&evaluation, &sightings, &pages, unix_ms);
         sightings.record(&alert.instances, &evaluation);
         let notification = alert.notification(sightings.all_current(&alert.instances), &pages, unix_ms);
-        let outcome = Webhook::new(url).post(&rule, &notification, Purpose::Test).await;
+        let outcome = self.send(url, &rule, &notification, Purpose::Test).await;
         Ok(TestDelivery {
             is_accepted: outcome.is_ok(),
             outcome: match outcome {
@@ -216,12 +235,30 @@ impl Alerts {
 
     /// Like [`Self::evaluate`], but may reuse and replace `known`.
     async fn evaluate_again(&self, rule: &AlertRule, known: &mut Option<KnownSilence>) -> Evaluation {
-        self.try_evaluate(rule, known).await.unwrap_or_else(|failure| {
-            let is_missing = failure.kind == FailureKind::Unavailable
-                || matches!(failure.reason, Some(Reason::MissingPartitions | Reason::NoMajority));
-            let kind = if is_missing { InstanceKind::NoData } else { InstanceKind::Error };
-            Evaluation { rows: Vec::new(), problem: Some((kind, failure.message)) }
-        })
+        let failure = match self.try_evaluate(rule, known).await {
+            Ok(evaluation) => return evaluation,
+            Err(failure) => failure,
+        };
+        let is_missing = failure.kind == FailureKind::Unavailable
+            || matches!(failure.reason, Some(Reason::MissingPartitions | Reason::NoMajority));
+        let kind = if is_missing { InstanceKind::NoData } else { InstanceKind::Error };
+        // The problem keeps every instance from ending.
+        let rows = if is_missing { self.partial_rows(rule).await.unwrap_or_default() } else { Vec::new() };
+        Evaluation { rows, problem: Some((kind, failure.message)) }
+    }
+
+    /// Runs the statement of a rule on the available data. If the statuses of sites may be missing, only a high index
+    /// fires, and every site counts as private.
+    async fn partial_rows(&self, rule: &AlertRule) -> Result<Vec<Row>, Failure> {
+        let spec = QuerySpec { allow_partial: true, ..self.query(rule, rule.sql.clone())? };
+        let result = json_rows::select(&self.queries, spec, ALERTS_CLIENT).await?;
+        if result.footer.coverage.lacks_only_lost_rows() {
+            return self.to_rows(rule, result);
+        }
+        if !matches!(rule.template, Some(Template::Aqi { .. })) {
+            return Ok(Vec::new());
+        }
+        Ok(self.to_rows(rule, result)?.into_iter().map(|row| Row { is_private: true, ..row }).collect())
     }
 
     /// Returns the schema of a table, if it exists.
@@ -240,7 +277,8 @@ impl Alerts {
         tokio::join!(self.evaluate_periodically(&running), self.deliver(&running));
     }
 
-    async fn evaluate_periodically(&self, Running { rule, last, sightings, has_changed, .. }: &Running) {
+    async fn evaluate_periodically(&self, running: &Running) {
+        let Running { rule, last, sightings, has_changed, .. } = running;
         let upgraded = upgrade(rule);
         let mut known = None;
         let mut ticks = periodic(Duration::from_secs(rule.interval_s.into()));
@@ -258,7 +296,7 @@ impl Alerts {
             let unix_ms = self.writer.node.membership.unix_ms();
             let earlier = sightings.lock().clone();
             let pages = self.pages(&upgraded);
-            let stored = self.update(rule, |alert| alert.apply(&evaluation, &earlier, &pages, unix_ms)).await;
+            let stored = self.update(running, |alert| alert.apply(&evaluation, &earlier, &pages, unix_ms)).await;
             if let Some(alert) = self.stored(rule) {
                 sightings.lock().record(&alert.instances, &evaluation);
             }
@@ -281,6 +319,13 @@ impl Alerts {
                 problem = no_data(format!("table {name} has no row from the last {} s", rule.stale_after_s));
             }
         }
+        // By a wrong clock, old readings pass for present ones, or present ones for old.
+        if let Some(error) = self.writer.devices.clock_error() {
+            problem = no_data(error);
+        }
+        if problem.is_none() && self.is_all_clear(rule).await {
+            return Ok(Evaluation::default());
+        }
         if let Some(check) = rule.check.clone().filter(|_| problem.is_none()) {
             let rows = self.select(rule, check).await?.rows;
             problem = rows.first().and_then(|row| no_data(row.get("problem")?.as_str()?.to_owned()));
@@ -292,6 +337,18 @@ impl Alerts {
         Ok(Evaluation { rows, problem })
     }
 
+    /// Returns whether nothing fires, and [`all_clear`] proves that nothing starts. Its failure is ignored, because the
+    /// rule's own statements then run and report the cause.
+    async fn is_all_clear(&self, rule: &AlertRule) -> bool {
+        let stored: Option<Alert> = self.writer.node.membership.catalog().current().object(&rule.name);
+        if stored.is_none_or(|alert| !self.newest(alert).instances.is_empty()) {
+            return false;
+        }
+        let Some(sql) = all_clear(rule) else { return false };
+        let Ok(result) = self.select(rule, sql).await else { return false };
+        !result.rows.is_empty() && result.footer.coverage.is_complete()
+    }
+
     /// Returns the silent sites. Reads the whole table only if the recent readings show a change, or `known` is old.
     async fn silent_rows(
         &self,
@@ -299,29 +356,36 @@ impl Alerts {
         seconds: u32,
         known: &mut Option<KnownSilence>,
     ) -> Result<Vec<Row>, Failure> {
-        let Some(digest) = self.select_digest(rule, seconds).await else { return self.rows(rule).await };
+        let Some(digest) = self.select_digest(rule, seconds).await? else { return self.rows(rule).await };
         if let Some(known) = known.as_ref().filter(|known| known.digest == digest && Instant::now() < known.expires) {
             return Ok(known.rows.clone());
         }
         *known = None;
         let rows = self.rows(rule).await?;
         // A site can fall silent during the statement, and report before the next digest.
-        if self.select_digest(rule, seconds).await.as_ref() == Some(&digest) {
+        if self.select_digest(rule, seconds).await?.as_ref() == Some(&digest) {
             let lifetime = REUSE_TIME_MAX.min(Duration::from_secs(rule.interval_s.into()) * REUSE_INTERVALS_MAX);
             *known = Some(KnownSilence { rows: rows.clone(), digest, expires: Instant::now() + lifetime });
         }
         Ok(rows)
     }
 
-    /// Runs [`silence_digest`]. Its failure is ignored, because the rule's own statement then runs and reports the cause.
-    async fn select_digest(&self, rule: &AlertRule, seconds: u32) -> Option<Value> {
-        let sql = silence_digest(rule.table.as_deref()?, seconds);
-        self.select(rule, sql).await.ok()?.rows.pop()?.remove("digest")
+    /// Runs [`silence_digest`]. Fails only if recent rows are missing; the rule's own statement reports other causes.
+    async fn select_digest(&self, rule: &AlertRule, seconds: u32) -> Result<Option<Value>, Failure> {
+        let Some(table) = &rule.table else { return Ok(None) };
+        match self.select(rule, silence_digest(table, seconds)).await {
+            Ok(mut result) => Ok(result.rows.pop().and_then(|mut row| row.remove("digest"))),
+            Err(failure) if failure.reason == Some(Reason::MissingPartitions) => Err(failure),
+            Err(_) => Ok(None),
+        }
     }
 
     /// Runs the statement of a rule.
     async fn rows(&self, rule: &AlertRule) -> Result<Vec<Row>, Failure> {
-        let JsonRows { schema, rows, .. } = self.select(rule, rule.sql.clone()).await?;
+        self.to_rows(rule, self.select(rule, rule.sql.clone()).await?)
+    }
+
+    fn to_rows(&self, rule: &AlertRule, JsonRows { schema, rows, .. }: JsonRows) -> Result<Vec<Row>, Failure> {
         if let Some(field) = schema.fields().iter().find(|field| field.data_type().is_nested()) {
             let message = format!("column {:?} is a list or a struct; convert it to text", field.name());
             return Err(invalid(message));
@@ -395,25 +459,28 @@ impl Alerts {
     }
 
     async fn select(&self, rule: &AlertRule, sql: String) -> Result<JsonRows, Failure> {
+        json_rows::select(&self.queries, self.query(rule, sql)?, ALERTS_CLIENT).await
+    }
+
+    fn query(&self, rule: &AlertRule, sql: String) -> Result<QuerySpec, Failure> {
         let tables = match &rule.table {
             Some(table) if rule.is_template => self.tables_of_views(table),
             _ => Vec::new(),
         };
-        let spec = QuerySpec {
+        Ok(QuerySpec {
             tables: TableScope::new(tables).map_err(invalid)?,
             team: rule.team.clone(),
             time_left: Some(QUERY_TIMEOUT),
             require_current: true,
             limit: Some(INSTANCES_MAX as u64 + 1),
             ..QuerySpec::new(QueryKind::Sql(sql))
-        };
-        json_rows::select(&self.queries, spec, ALERTS_CLIENT).await
+        })
     }
 
-    /// Posts the committed notifications in their order, and then removes them.
-    async fn deliver(&self, Running { rule, delivery_error, has_changed, .. }: &Running) {
+    /// Sends the notifications in their order, and then removes them.
+    async fn deliver(&self, running: &Running) {
+        let Running { rule, delivery_error, has_changed, .. } = running;
         let Some(url) = &rule.webhook else { return };
-        let webhook = Webhook::new(url);
         let upgraded = upgrade(rule);
         // These are not posted again while the outbox cannot be changed.
         let mut delivered: Vec<Notification> = Vec::new();
@@ -428,7 +495,7 @@ impl Alerts {
             let mut error = None;
             for notification in outbox {
                 if !delivered.contains(&notification) {
-                    error = webhook.post(&upgraded, &notification, Purpose::Change).await.err();
+                    error = self.send(url, &upgraded, &notification, Purpose::Change).await.err();
                     if error.is_some() {
                         break;
                     }
@@ -438,11 +505,20 @@ impl Alerts {
             if let Some(error) = error.as_ref().filter(|_| pause == RETRY_PAUSE_MIN) {
                 tracing::warn!(alert = rule.name, error, "cannot deliver a notification; retrying for up to a day");
             }
+            if pause == RETRY_PAUSE_MAX
+                && let Some(error) = &error
+            {
+                let message = format!("The messages of the alert {} are not delivered: {error}.", rule.name);
+                let remedy = "Correct its destination on the page Alerts, and send a test message.";
+                self.writer.node.problems().raise(ProblemKind::Delivery, &rule.name, message, remedy);
+            }
             let has_failed = error.is_some();
+            // A clock that has just been set makes a new notification look old.
+            let may_give_up = has_failed && self.writer.devices.clocks().is_settled();
             *delivery_error.lock() = error;
             let unix_ms = self.writer.node.membership.unix_ms();
-            let stored = self.update(rule, |alert| alert.settle(&delivered, has_failed, unix_ms)).await;
-            if has_failed || stored.is_err() {
+            let stored = self.update(running, |alert| alert.settle(&delivered, may_give_up, unix_ms)).await;
+            if has_failed || (stored.is_err() && running.unstored.lock().is_none()) {
                 sleep(pause).await;
                 pause = RETRY_PAUSE_MAX.min(2 * pause);
             } else {
@@ -451,25 +527,69 @@ impl Alerts {
         }
     }
 
-    /// Commits a change of the state, unless it has no effect or the rule has been replaced.
-    async fn update(&self, rule: &AlertRule, change: impl Fn(&mut Alert) + Send + Sync) -> Result<(), Failure> {
-        let changed = |mut alert: Alert| {
-            if alert.rule == *rule {
-                change(&mut alert);
-            }
-            alert
-        };
-        // Most evaluations change nothing, and need no transaction.
-        let stored = self.stored(rule);
-        if stored.clone().map(changed) == stored {
-            return Ok(());
-        }
-        let id = self.writer.new_change_id()?;
-        update_object(&self.writer, &rule.name, id, &Principal::Operator, |alert, _| Ok(alert.map(changed))).await
+    /// Sends a notification once, and describes the response or the failure.
+    async fn send(
+        &self,
+        destination: &str,
+        rule: &AlertRule,
+        notification: &Notification,
+        purpose: Purpose,
+    ) -> Result<String, String> {
+        let channels = self.notifier.configure(&self.writer.node.membership.catalog().current());
+        let response = channels.send(destination, &webhook::compose(rule, notification, purpose)).await?;
+        self.writer.node.problems().clear(ProblemKind::Delivery, &rule.name);
+        Ok(response)
     }
 
+    /// Commits a change of the state, unless it has no effect or the rule has been replaced. If a disk prevents that,
+    /// the change takes effect in memory, and the next call tries to commit it.
+    async fn update(&self, running: &Running, change: impl Fn(&mut Alert) + Send + Sync) -> Result<(), Failure> {
+        let Running { rule, unstored, update_lock, has_changed, .. } = running;
+        let _guard = update_lock.lock().await;
+        let Some(previous) = self.stored(rule) else { return Ok(()) };
+        let mut next = previous.clone();
+        change(&mut next);
+        let was_unstored = unstored.lock().is_some();
+        // Most evaluations change nothing, and need no transaction.
+        if next == previous && !was_unstored {
+            return Ok(());
+        }
+        let disk = self.writer.node.membership.state_dir().disk();
+        // A message must not wait for a commit that is likely to time out.
+        if disk.fault().is_some() {
+            *unstored.lock() = Some(next.clone());
+            has_changed.notify_one();
+        }
+        let id = self.writer.new_change_id()?;
+        let commit =
+            update_object(&self.writer, &rule.name, id, &Principal::Operator, |mut alert: Option<Alert>, _| {
+                match &mut alert {
+                    Some(alert) if alert.rule == *rule && was_unstored => alert.clone_from(&next),
+                    Some(alert) if alert.rule == *rule => change(alert),
+                    _ => {}
+                }
+                Ok(alert)
+            });
+        let Err(failure) = commit.await else {
+            *unstored.lock() = None;
+            return Ok(());
+        };
+        if was_unstored || disk.fault().is_some() || failure.reason == Some(Reason::Storage) {
+            *unstored.lock() = Some(next);
+        }
+        Err(failure)
+    }
+
+    /// Returns the newest state of an alert, unless its rule has been replaced.
     fn stored(&self, rule: &AlertRule) -> Option<Alert> {
-        self.writer.node.membership.catalog().current().object(&rule.name).filter(|alert: &Alert| alert.rule == *rule)
+        let alert: Alert = self.writer.node.membership.catalog().current().object(&rule.name)?;
+        if alert.rule == *rule { Some(self.newest(alert)) } else { None }
+    }
+
+    /// Returns the state that could not be stored, or else the stored one.
+    fn newest(&self, stored: Alert) -> Alert {
+        let Some(running) = self.find_running(&stored.rule) else { return stored };
+        running.unstored.lock().clone().unwrap_or(stored)
     }
 }
 

@@ -20,7 +20,7 @@ use overlay_core::api::table_scope::TableScope;
 use overlay_devices::Mapping;
 use overlay_host::os;
 use overlay_transport::credential::{Credential, DEVICE_TOKEN_DIGITS, TOKEN_PREFIX, token_hash};
-use overlay_transport::devices::{DeviceReply, DeviceRequest, DeviceStatus, KeyAssignment, NewDevice};
+use overlay_transport::devices::{DeviceKind, DeviceReply, DeviceRequest, DeviceStatus, KeyAssignment, NewDevice};
 use overlay_transport::principal::Principal;
 use overlay_transport::services::{ClientService, TableService};
 use url::Url;
@@ -31,7 +31,8 @@ use super::{TEXT_BYTES_MAX, check_length, invalid, require};
 use crate::members::token_requests;
 use crate::services::operations::{Leader, NodeCluster};
 use crate::write::check_table_name;
-use crate::write::entry::instruments::{InstrumentCache, device_id};
+use crate::write::device_records::device_id;
+use crate::write::entry::instruments::InstrumentCache;
 use crate::write::entry::objects::update_object;
 use crate::write::permissions::check_token;
 use crate::write::writer::TableWriter;
@@ -54,10 +55,10 @@ pub(crate) struct DeviceManager {
 }
 
 impl DeviceManager {
-    /// Applies a request of an administrator.
+    /// Applies a request of a caretaker or an administrator.
     pub async fn manage(&self, request: DeviceRequest, caller: &Principal) -> Result<DeviceReply, Failure> {
         // The console polls the list, which would fill the log with audit lines.
-        if request == DeviceRequest::List && caller.role() == AccessRole::Admin {
+        if request == DeviceRequest::List && caller.may_tend() {
             return Ok(self.list(caller).await);
         }
         let action = match &request {
@@ -67,7 +68,9 @@ impl DeviceManager {
             DeviceRequest::Assign { name, .. } => format!("assign a key of the device {}", checked_name(name)?),
             DeviceRequest::Record { table, .. } => format!("record the instruments of {table}"),
         };
-        require(caller, AccessRole::Admin, &action)?;
+        // These rewrite stored readings, or change what their columns mean.
+        let affects_readings = matches!(request, DeviceRequest::Assign { .. } | DeviceRequest::Record { .. });
+        require(caller, if affects_readings { AccessRole::Admin } else { AccessRole::Caretaker }, &action)?;
         let _turn = self.turn.lock().await;
         self.writer.node.ensure_writable("devices are managed").await?;
         check_token(&self.writer.node, caller)?;
@@ -116,8 +119,8 @@ impl DeviceManager {
         let node = &self.writer.node;
         let own_mapping = new.mapping.as_deref().map(parse_mapping).transpose()?;
         let kind = own_mapping.as_ref().map_or_else(|| new.kind.clone(), |mapping| object_name(&mapping.name));
-        if own_mapping.is_none() && kinds().iter().all(|(known, _)| *known != kind) {
-            let names = Vec::from_iter(kinds().into_iter().map(|(name, _)| name)).join(", ");
+        if own_mapping.is_none() && kinds().iter().all(|known| known.name != kind) {
+            let names = Vec::from_iter(kinds().into_iter().map(|known| known.name)).join(", ");
             return Err(invalid(format!("unknown kind \"{kind:.64}\"; use a mapping file, or one of {names}")));
         }
         let mapping = own_mapping.as_ref().or(Mapping::shipped(&kind).map(Arc::as_ref));
@@ -138,6 +141,7 @@ impl DeviceManager {
             expires_s: None,
             tables: TableScope::new(vec![grant.table.clone()]).map_err(invalid)?,
             device: Some(grant.clone()),
+            person: None,
         };
         let stored = new.mapping.clone().map(|toml| StoredMapping { toml });
         let is_rival = |other: &AccessToken| other.hash != token.hash && object_name(&other.name) == object_name(name);
@@ -243,7 +247,8 @@ impl DeviceManager {
     /// Adds an edit as `overlay site --add` does, but also if the table of readings does not exist yet.
     async fn add_site(&self, table: &str, site: &str, new: &NewDevice, caller: &Principal) -> Result<(), Failure> {
         let position = new.position.as_deref().map(parse_position).transpose().map_err(OperationError::from)?;
-        let edit = Edit { site_id: site.to_owned(), position, status: new.status.clone(), ..Edit::default() };
+        let name = new.site_name.clone();
+        let edit = Edit { site_id: site.to_owned(), name, position, status: new.status.clone(), from: None };
         let cluster = NodeCluster::new(&self.writer, &self.queries, caller, Leader::Local(self.tables.as_ref()));
         Ok(edit.store_in_advance(&cluster, table).await?)
     }
@@ -291,10 +296,22 @@ impl DeviceManager {
     }
 }
 
-/// Returns the name and the title of each built-in kind.
-fn kinds() -> Vec<(String, String)> {
-    let shipped = Mapping::all_shipped().iter().map(|mapping| (mapping.name.clone(), mapping.title.clone()));
-    shipped.chain(KINDS_WITHOUT_MAPPING.map(|(name, title)| (name.to_owned(), title.to_owned()))).collect()
+/// Returns the built-in kinds.
+fn kinds() -> Vec<DeviceKind> {
+    let mut kinds = Vec::new();
+    for mapping in Mapping::all_shipped() {
+        kinds.push(DeviceKind {
+            name: mapping.name.clone(),
+            title: mapping.title.clone(),
+            topic: mapping.subscribe.clone(),
+            is_gateway: mapping.is_gateway,
+            sends_position: mapping.sends_position,
+        });
+    }
+    for (name, title) in KINDS_WITHOUT_MAPPING {
+        kinds.push(DeviceKind { name: name.to_owned(), title: title.to_owned(), ..DeviceKind::default() });
+    }
+    kinds
 }
 
 fn no_device(name: &str) -> Failure {
@@ -314,7 +331,7 @@ fn object_name(name: &str) -> String {
 fn parse_mapping(toml: &str) -> Result<Mapping, Failure> {
     let mapping = Mapping::parse(toml).map_err(|error| invalid(format!("invalid mapping: {error}")))?;
     let name = object_name(checked_name(&mapping.name)?);
-    if kinds().iter().any(|(kind, _)| object_name(kind) == name) {
+    if kinds().iter().any(|kind| object_name(&kind.name) == name) {
         return Err(invalid(format!("the mapping {} is built in; change the name in your file", mapping.name)));
     }
     Ok(mapping)

@@ -81,7 +81,7 @@ impl FeedWriter {
     pub(super) async fn poll(&self, downloader: &Downloader, device: &str) -> Result<String, FeedError> {
         let caller = self.device_principal(device)?;
         let body = downloader.content(&Request::default()).await?;
-        let messages = [DeviceMessage { topic: String::new(), body, received_ns: None }];
+        let messages = [DeviceMessage { topic: String::new(), body, received_ns: None, is_replayed: false }];
         let mut details = WriteDetails::default();
         if let Some((_, failure)) = self.devices.write(&messages, &caller, &mut details).await?.pop() {
             return Err(failure.into());

@@ -21,7 +21,8 @@ use overlay_transport::services::{ClientService, TableEdit, TableService};
 
 use super::invalid;
 use crate::write::check_table_name;
-use crate::write::entry::instruments::{Findings, InstrumentCache, StoredInstruments, device_id};
+use crate::write::device_records::device_id;
+use crate::write::entry::instruments::{Findings, InstrumentCache, StoredInstruments};
 use crate::write::entry::networks::add_table;
 use crate::write::entry::objects::update_object;
 use crate::write::writer::TableWriter;
@@ -246,7 +247,10 @@ impl TableInstruments<'_> {
             return Ok(());
         }
         let network = self.writer.node.membership.catalog().current().network_name(first);
-        add_table(self.writer, &network, self.table, self.writer.new_change_id()?, self.caller).await?;
+        // A caretaker may add a device to a companion, but no table to a network.
+        if !self.writer.node.membership.catalog().current().is_added(&network, self.table) {
+            add_table(self.writer, &network, self.table, self.writer.new_change_id()?, self.caller).await?;
+        }
         self.store(stored).await
     }
 

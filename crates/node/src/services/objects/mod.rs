@@ -3,21 +3,24 @@
 //! This module validates and applies the requests that manage them.
 //!
 //! - [`alerts`]: evaluates alerts on the Leader.
-//! - [`webhook`]: delivers their notifications.
+//! - [`webhook`]: composes their messages, and `notifications` manages the settings for all messages.
 //! - [`devices`]: adds, lists and removes devices, and `device_settings` finds their addresses.
 //! - `instruments`: stores, lists and assigns the keys of devices.
 //! - [`jobs`]: runs scheduled jobs on the Leader, and [`feeds`] writes their downloads.
+//! - `backups`: makes the scheduled backup, and reports its failures.
 //! - `networks`: adds tables to networks, and removes them.
 //! - [`public`]: computes and caches the data of public pages, on every node.
 //! - [`subscriptions`]: subscribes to MQTT brokers on the Leader.
 
 pub(crate) mod alerts;
+mod backups;
 mod device_settings;
 pub(crate) mod devices;
 pub(crate) mod feeds;
 mod instruments;
 pub(crate) mod jobs;
 mod networks;
+mod notifications;
 pub(crate) mod public;
 pub(crate) mod subscriptions;
 mod webhook;
@@ -28,6 +31,7 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use overlay_air_quality::{health, monitoring};
 use overlay_cluster::alerts::{Alert, AlertRule, InstanceKind, Template};
+use overlay_cluster::notifications::NotificationSettings;
 use overlay_cluster::publications::{Publication, StreetMap};
 use overlay_cluster::tables::ChangeId;
 use overlay_cluster::tokens::AccessRole;
@@ -43,12 +47,14 @@ use overlay_transport::connector::SharedConnector;
 use overlay_transport::credential::Credential;
 use overlay_transport::devices::{DeviceReply, DeviceRequest};
 use overlay_transport::objects::{NewAlert, ObjectRequest, ObjectService, Objects, TestDelivery};
+use overlay_transport::people::{PeopleReply, PeopleRequest};
 use overlay_transport::principal::Principal;
-use url::Url;
 
 use self::alerts::Alerts;
 use self::devices::DeviceManager;
 use self::jobs::Jobs;
+use crate::members::people::{People, check_invitation};
+use crate::notify::channels::{check_destination, web_origin};
 use crate::write::entry::importer::leader_client;
 use crate::write::entry::objects::update_object;
 use crate::write::fence::Fence;
@@ -57,6 +63,8 @@ use crate::write::writer::TableWriter;
 const ALERTS_MAX: usize = 50;
 /// The maximum length of a name, which is 63 with the prefix of its entry.
 const NAME_BYTES_MAX: usize = 48;
+/// The maximum length of an alert's title, which starts every message.
+const TITLE_BYTES_MAX: usize = 200;
 /// The maximum length of an alert's statement.
 const SQL_BYTES_MAX: usize = 8 << 10;
 /// The maximum length of a webhook's URL, of each text of a page, and of its origins together.
@@ -74,6 +82,7 @@ pub struct ObjectManager {
     pub alerts: Arc<Alerts>,
     pub jobs: Arc<Jobs>,
     pub devices: DeviceManager,
+    pub people: People,
     pub connector: SharedConnector,
     pub key: ClusterKey,
 }
@@ -85,7 +94,14 @@ impl ObjectForwarder for ObjectManager {
         token: Option<Credential>,
     ) -> BoxFuture<'_, Result<Objects, Failure>> {
         Box::pin(async move {
-            if let ObjectRequest::Devices(DeviceRequest::Add { random_digits, .. }) = &mut request {
+            if let ObjectRequest::People(PeopleRequest::Accept { hash, .. }) = &request {
+                check_invitation(&self.writer.node, hash)?;
+            }
+            if let ObjectRequest::Devices(DeviceRequest::Add { random_digits, .. })
+            | ObjectRequest::People(
+                PeopleRequest::Invite { random_digits, .. } | PeopleRequest::Accept { random_digits, .. },
+            ) = &mut request
+            {
                 *random_digits = key_file::generate()
                     .map_err(|error| Failure::new(Reason::Random, format!("cannot generate a token: {error}")))?;
             }
@@ -109,9 +125,13 @@ impl ObjectService for ObjectManager {
             let mut stale = None;
             let mut devices = DeviceReply::default();
             let mut test = None;
+            let mut notifications = None;
+            let mut people = PeopleReply::default();
             match request {
                 ObjectRequest::List => stale = node.membership.confirm_current(CONFIRMATION_TIMEOUT).await.err(),
                 ObjectRequest::ListJobs => {}
+                ObjectRequest::BackUpNow => self.jobs.back_up_now(caller)?,
+                ObjectRequest::People(request) => people = Box::pin(self.people.manage(node, request, caller)).await?,
                 ObjectRequest::AddJob(spec) => fence.around(Box::pin(self.jobs.add(spec, change, caller))).await?,
                 ObjectRequest::RemoveJob { name } => {
                     fence.around(Box::pin(self.jobs.remove(&name, change, caller))).await?
@@ -126,6 +146,11 @@ impl ObjectService for ObjectManager {
                     fence.around(self.change_alert(&name, None, change, caller)).await?
                 }
                 ObjectRequest::TestAlert { name } => test = Some(Box::pin(self.test_alert(&name, caller)).await?),
+                ObjectRequest::Notifications(request) => {
+                    require(caller, AccessRole::Admin, "manage the notifications")?;
+                    let managing = notifications::manage(&self.writer, &self.alerts.notifier, request, change, caller);
+                    notifications = Some(fence.around(Box::pin(managing)).await?)
+                }
                 ObjectRequest::Publish(page) => {
                     fence.around(self.publish(&page.table.clone(), Some(page), change, caller)).await?
                 }
@@ -140,9 +165,16 @@ impl ObjectService for ObjectManager {
             let catalog = node.membership.catalog().current();
             let alerts = catalog.objects().into_iter().map(|alert| self.alerts.status(alert, stale.as_ref()));
             let publications = catalog.objects().into_iter().map(|page| Publication { salt: String::new(), ..page });
-            let jobs = catalog.objects().into_iter().map(jobs::status).collect();
-            let objects =
-                Objects { alerts: alerts.collect(), jobs, publications: publications.collect(), devices, test };
+            let jobs = catalog.objects().into_iter().map(|job| self.jobs.status(job)).collect();
+            let objects = Objects {
+                alerts: alerts.collect(),
+                jobs,
+                publications: publications.collect(),
+                devices,
+                notifications,
+                people,
+                test,
+            };
             Ok(objects.restricted_for(caller))
         })
     }
@@ -158,10 +190,12 @@ impl ObjectManager {
         caller: &Principal,
     ) -> Result<(), Failure> {
         check_name(name)?;
-        require(caller, AccessRole::Write, &format!("change the alert {name}"))?;
+        let role = if caller.may_tend() { AccessRole::Caretaker } else { AccessRole::Write };
+        require(caller, role, &format!("change the alert {name}"))?;
         if new.as_ref().is_some_and(|new| new.webhook.is_some()) {
-            require(caller, AccessRole::Admin, &format!("set the webhook of {name}"))?;
+            require(caller, AccessRole::Caretaker, &format!("set the webhook of {name}"))?;
         }
+        let keeps_webhook = new.as_ref().is_some_and(|new| new.keeps_webhook);
         let rule = new.map(|new| self.rule(name, new, caller)).transpose()?;
         if let Some(rule) = &rule
             && let Some((InstanceKind::Error, message)) = self.alerts.evaluate(rule).await.problem
@@ -171,16 +205,20 @@ impl ObjectManager {
         let unix_ms = self.writer.node.membership.unix_ms();
         let update = update_object(&self.writer, name, change, caller, |existing: Option<Alert>, catalog| {
             if existing.as_ref().is_some_and(|alert| alert.rule.webhook.is_some()) {
-                require(caller, AccessRole::Admin, &format!("change the alert {name}, which has a webhook"))?;
+                require(caller, AccessRole::Caretaker, &format!("change the alert {name}, which has a webhook"))?;
             }
             match (existing, rule.clone()) {
                 (None, None) => Err(no_alert(name)),
                 (Some(_), None) => Ok(None),
+                (None, Some(_)) if keeps_webhook => Err(invalid(format!("the alert {name} was removed; add it again"))),
                 (None, Some(_)) if catalog.objects::<Alert>().len() >= ALERTS_MAX => {
                     Err(invalid(format!("there are {ALERTS_MAX} alerts, which is the limit; remove one first")))
                 }
                 (None, Some(rule)) => Ok(Some(Alert::new(rule))),
-                (Some(mut alert), Some(rule)) => {
+                (Some(mut alert), Some(mut rule)) => {
+                    if keeps_webhook {
+                        rule.webhook.clone_from(&alert.rule.webhook);
+                    }
                     let pages = self.alerts.pages(&rule);
                     if rule.webhook != alert.rule.webhook {
                         alert.instances = self.alerts.current_instances(&alert);
@@ -196,7 +234,7 @@ impl ObjectManager {
     /// Posts a test message to the webhook of an alert.
     async fn test_alert(&self, name: &str, caller: &Principal) -> Result<TestDelivery, Failure> {
         check_name(name)?;
-        require(caller, AccessRole::Admin, &format!("test the alert {name}"))?;
+        require(caller, AccessRole::Caretaker, &format!("test the alert {name}"))?;
         let alert: Option<Alert> = self.writer.node.membership.catalog().current().object(name);
         self.alerts.test(alert.ok_or_else(|| no_alert(name))?).await
     }
@@ -221,6 +259,7 @@ impl ObjectManager {
             Some(template) => monitoring::alert_statements(self.with_views(table)?, template, stale_after_s)?,
             None => (new.sql.unwrap_or_default(), None),
         };
+        check_length("the title", new.title.as_deref().unwrap_or_default(), TITLE_BYTES_MAX)?;
         check_length("the statement", &sql, SQL_BYTES_MAX)?;
         let interval_s =
             new.interval_s.unwrap_or(if new.health { health::ALERT_INTERVAL_S } else { INTERVAL_S_DEFAULT });
@@ -229,7 +268,8 @@ impl ObjectManager {
         }
         if let Some(webhook) = &new.webhook {
             check_length("the webhook", webhook, TEXT_BYTES_MAX)?;
-            web_origin(webhook).ok_or_else(|| invalid("the webhook must be an http:// or https:// URL"))?;
+            let settings = NotificationSettings::of(&self.writer.node.membership.catalog().current());
+            check_destination(webhook, &settings).map_err(invalid)?;
         }
         if let Some(table) = table
             && self.schema(table)?.time_column().is_none()
@@ -238,6 +278,7 @@ impl ObjectManager {
         }
         Ok(AlertRule {
             name: name.to_owned(),
+            title: new.title,
             sql,
             interval_s,
             check,
@@ -259,7 +300,7 @@ impl ObjectManager {
         caller: &Principal,
     ) -> Result<(), Failure> {
         check_name(table)?;
-        require(caller, AccessRole::Admin, &format!("change the public page of {table}"))?;
+        require(caller, AccessRole::Caretaker, &format!("change the public page of {table}"))?;
         if let Some(new) = &mut new {
             self.with_views(Some(table))?;
             check_length("the title", &new.title, TEXT_BYTES_MAX)?;
@@ -305,7 +346,7 @@ fn require(caller: &Principal, role: AccessRole, action: &str) -> Result<(), Fai
     if *caller == Principal::Anonymous {
         return Err(Failure::new(Reason::ClusterKey, format!("the cluster key is required to {action}")));
     }
-    if caller.role() < role {
+    if !caller.role().satisfies(role) {
         return Err(caller.deny(action));
     }
     caller.audit(action);
@@ -342,12 +383,6 @@ fn check_street_map(map: &StreetMap) -> Result<(), Failure> {
         )));
     }
     Ok(())
-}
-
-/// Returns the scheme, host and port of an HTTP or HTTPS URL.
-fn web_origin(url: &str) -> Option<String> {
-    let url = Url::parse(url).ok().filter(|url| matches!(url.scheme(), "http" | "https"))?;
-    Some(url.origin().ascii_serialization())
 }
 
 /// Converts an origin into a source of the directive `frame-ancestors`.

@@ -4,11 +4,13 @@
 //! - `statements` executes SQL that writes.
 //! - [`importer`] imports the files that arrive over HTTP and Flight SQL, and `lines` writes line protocol.
 //! - `devices` converts the messages of devices for `lines`, and `instruments` keeps the bindings of their keys.
+//! - `device_rows` applies the clocks and the budgets of devices to their rows.
 //! - `rounds` collects the small requests that `lines` writes together.
 //! - `objects` changes alerts and publications, and `networks` adds tables to networks.
 //! - [`companion`] finds the table of a network that takes imported files.
 
 pub mod companion;
+mod device_rows;
 pub(crate) mod devices;
 pub mod importer;
 pub(crate) mod instruments;

@@ -25,7 +25,7 @@ use crate::write::adoption::{Target, check_not_configured, configuration_author,
 use crate::write::fence::Fence;
 use crate::write::maintenance::history::{is_removal_for_space, wait_until_deleted};
 use crate::write::maintenance::reconciler::Reconciler;
-use crate::write::permissions::check_undo;
+use crate::write::permissions::{check_undo, may_caretaker_create};
 use crate::write::plan::upsert::Keys;
 use crate::write::plan::{expiry, merge, sides, undo, upsert};
 use crate::write::privacy::Purpose;
@@ -52,11 +52,7 @@ impl TableService for TableApi {
             node.ensure_synchronized_leader("the catalog is confirmed").await?;
             let is_current = node.membership.confirm_current(CONFIRMATION_TIMEOUT).await;
             // In the write mode `available`, a side can flush without being current.
-            if node.membership.check_majority().is_err() {
-                is_current
-            } else {
-                is_current.and(self.flush_logs(caller).await)
-            }
+            is_current.and(self.flush_logs(caller).await)
         })
     }
 
@@ -84,7 +80,6 @@ impl TableService for TableApi {
             }
             for (name, _) in tables.iter().filter(|(name, _)| tables.is_absent(name)) {
                 if let Some(removed) = tables.latest(name)
-                    && !removed.history.changes.is_empty()
                     && configured_table(node, &tables, &snapshot, name).is_none()
                 {
                     listing.push((name.to_owned(), removed.clone()));
@@ -218,7 +213,12 @@ impl TableApi {
     }
 
     async fn flush_log(&self, name: &str, deadline: Instant) -> Result<(), Failure> {
-        let cause = match tokio::time::timeout_at(deadline, self.writer.queues.flush(name)).await {
+        let flush = async {
+            // This also fails if the node's own disk is full or read-only.
+            self.writer.node.membership.check_majority()?;
+            self.writer.queues.flush(name).await
+        };
+        let cause = match tokio::time::timeout_at(deadline, flush).await {
             Ok(Ok(())) => return Ok(()),
             Ok(Err(failure)) => failure.message,
             Err(_) => "flushing its log takes too long".to_owned(),
@@ -288,6 +288,10 @@ impl TableApi {
         writer.node.ensure_leader(WRITE_OPERATION)?;
         if let TableEdit::Rename(to) = edit {
             writer.check_name(to)?;
+        }
+        let is_for_caretaker = matches!(edit, TableEdit::Create(schema) if may_caretaker_create(caller, name, schema));
+        if caller.role() < AccessRole::Write && !is_for_caretaker {
+            return Err(caller.deny(&format!("change the table {name}")));
         }
         if matches!(edit, TableEdit::Purge) && caller.role() < AccessRole::Admin {
             return Err(caller.deny(&format!("purge the history of {name}")));

@@ -40,6 +40,7 @@ use tokio::time::Instant;
 use self::hours::Hours;
 use self::sites::SiteList;
 use self::slot::{LIFETIME_FACTOR, Slot, Version, unavailable};
+use crate::write::device_records::DeviceRecords;
 use crate::write::privacy::statuses::StatusColumns;
 
 /// The maximum number of sites on a page. With more, the page says that it is incomplete.
@@ -52,6 +53,8 @@ const MANY_SITES: usize = 2000;
 /// The least and the greatest time for which a value is reused.
 const LIST_LIFETIMES: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(60)];
 const HOURS_LIFETIMES: [Duration; 2] = [Duration::from_secs(60), Duration::from_secs(600)];
+/// The age up to which the hours serve for the trend, which takes a sudden rise from the list. It is within their grace.
+const TREND_HOURS_AGE_MAX: Duration = Duration::from_secs(540);
 /// The CSV is replaced whenever its inputs are, so this only has to outlast them.
 const CSV_LIFETIME: Duration = Duration::from_secs(3600);
 /// How long after its lifetime a value is still served while it is being replaced.
@@ -63,6 +66,7 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(30);
 pub struct PublicCache {
     node: Arc<NodeContext>,
     queries: Arc<dyn ClientService>,
+    devices: Arc<DeviceRecords>,
     /// The pages that have had a visitor, by table.
     pages: Mutex<BTreeMap<String, Arc<Page>>>,
 }
@@ -96,7 +100,23 @@ impl PublicPages for PublicCache {
     }
 
     fn sites<'a>(&'a self, table: &'a str) -> BoxFuture<'a, Result<CachedBody, Failure>> {
-        Box::pin(async move { Ok(self.page(table)?.list().await?.body.clone()) })
+        Box::pin(async move {
+            let page = self.page(table)?;
+            // A slow clock would present old air. A fast one only makes the readings stale.
+            let error = self.devices.clocks().node_error();
+            if error.is_some_and(|error| error.offset_ns > 0) {
+                return Err(unavailable());
+            }
+            Ok(page.list().await?.body.clone())
+        })
+    }
+
+    fn preview(&self, settings: Publication) -> BoxFuture<'_, Result<CachedBody, Failure>> {
+        Box::pin(async move {
+            self.node.membership.catalog().current().check_not_added(&settings.table)?;
+            let (list, _) = self.new_page(settings).compute_list().await?;
+            Ok(list.body)
+        })
     }
 
     fn history<'a>(
@@ -138,8 +158,8 @@ impl PublicPages for PublicCache {
 }
 
 impl PublicCache {
-    pub fn new(node: Arc<NodeContext>, queries: Arc<dyn ClientService>) -> PublicCache {
-        PublicCache { node, queries, pages: Mutex::default() }
+    pub fn new(node: Arc<NodeContext>, queries: Arc<dyn ClientService>, devices: Arc<DeviceRecords>) -> PublicCache {
+        PublicCache { node, queries, devices, pages: Mutex::default() }
     }
 
     /// Returns the page of a table, with its present settings.
@@ -155,7 +175,14 @@ impl PublicCache {
         {
             return Ok(Arc::clone(page));
         }
-        let page = Arc::new(Page {
+        let page = self.new_page(settings);
+        pages.insert(table.to_owned(), Arc::clone(&page));
+        pages.retain(|name, _| self.publication(name).is_some());
+        Ok(page)
+    }
+
+    fn new_page(&self, settings: Publication) -> Arc<Page> {
+        Arc::new(Page {
             settings,
             node: Arc::clone(&self.node),
             queries: Arc::clone(&self.queries),
@@ -163,10 +190,7 @@ impl PublicCache {
             week: Slot::new(HOURS_GRACE),
             month: Slot::new(HOURS_GRACE),
             csv: Slot::new(Duration::ZERO),
-        });
-        pages.insert(table.to_owned(), Arc::clone(&page));
-        pages.retain(|name, _| self.publication(name).is_some());
-        Ok(page)
+        })
     }
 }
 
@@ -227,7 +251,10 @@ impl Page {
 
     async fn compute_list(self: Arc<Self>) -> Result<(SiteList, Duration), Failure> {
         // This also keeps the hours fresh, so that no visitor waits for a history. The list is useful without them.
-        let hours = self.hours(Period::Week).await.ok();
+        let hours = match self.week.recent(self.version(), TREND_HOURS_AGE_MAX) {
+            Some(hours) if self.suits_trend(&hours) => Some(hours),
+            _ => self.hours(Period::Week).await.ok(),
+        };
         let started = Instant::now();
         let sql = monitoring::public_sites(&self.settings.table, self.settings.index);
         let spec = self.query(sql, SITES_MAX * monitoring::pollutants(self.settings.index).len() + 1)?;
@@ -242,6 +269,12 @@ impl Page {
         let list = on_blocking_thread(encode).await?;
         let lifetime = lifetime(LIST_LIFETIMES, list.sites.len(), started.elapsed());
         Ok((list, lifetime))
+    }
+
+    /// Returns whether recent hours may outlast their lifetime: they lack nothing, and the clock has not been set since.
+    fn suits_trend(&self, hours: &Hours) -> bool {
+        let age = Duration::from_millis(self.node.membership.unix_ms().abs_diff(hours.generated_at));
+        hours.is_complete && hours.rows > 0 && age < TREND_HOURS_AGE_MAX
     }
 
     async fn compute_hours(self: Arc<Self>, days: u32) -> Result<(Hours, Duration), Failure> {
@@ -273,7 +306,7 @@ impl Page {
     /// # Errors
     /// Fails if it may lack a row that makes a site private.
     async fn check_coverage(&self, footer: &Footer) -> Result<bool, Failure> {
-        if footer.stale.is_some() || (!footer.coverage.gaps.is_empty() && self.may_lack_statuses().await?) {
+        if footer.stale.is_some() || (!footer.coverage.lacks_only_lost_rows() && self.may_lack_statuses().await?) {
             let table = &self.settings.table;
             let message = format!("some statuses of the sites of {table} may be unavailable; run `overlay status`");
             return Err(Failure::new(Reason::MissingPartitions, message));

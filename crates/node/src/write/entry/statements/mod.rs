@@ -40,7 +40,7 @@ use self::sorter::{Sorter, invalid_rows};
 use super::tables::TableApi;
 use crate::partitions::to_known_partition;
 use crate::write::adoption::{Target, configuration_author, is_configured};
-use crate::write::permissions::authorize;
+use crate::write::permissions::{authorize, is_caretakers_table};
 use crate::write::plan::rewriter::{Rewriter, count_rows, ids};
 use crate::write::plan::row_changes::{RowChange, change_rows};
 use crate::write::privacy::Purpose;
@@ -105,6 +105,21 @@ fn change_kind(action: &Action) -> ChangeKind {
     }
 }
 
+/// Returns whether the caller's role permits a statement. A caretaker can only change the rows of supporting tables, and
+/// add columns to them.
+fn may_execute(caller: &Principal, statement: &WriteStatement, catalog: &TableCatalog) -> bool {
+    if caller.role() >= AccessRole::Write {
+        return true;
+    }
+    let Some(version) = catalog.current_version(&statement.table) else { return false };
+    let keeps_columns = match &statement.action {
+        Action::Insert { .. } | Action::Update { .. } | Action::Delete(_) => true,
+        Action::Alter(changes) => changes.iter().all(|change| matches!(change, ColumnChange::Add { .. })),
+        _ => false,
+    };
+    keeps_columns && is_caretakers_table(caller, &statement.table, &version.schema)
+}
+
 impl TableApi {
     /// Executes a statement, or returns its outcome if the change of `request` was already made.
     pub(crate) async fn execute(
@@ -117,7 +132,7 @@ impl TableApi {
         let writer = &self.writer;
         writer.node.ensure_synchronized_leader(WRITE_OPERATION).await?;
         let caller = authorize(&writer.node, request.token_hash.as_deref(), &statement.table)?;
-        if caller.role() < AccessRole::Write {
+        if !may_execute(&caller, statement, &writer.node.membership.catalog().current()) {
             return Err(caller.deny(&format!("change the table {} with SQL", statement.table)));
         }
         let id = ChangeId(request.change);
