@@ -39,6 +39,7 @@ test("a silent sensor fires an alert, and resolves it after the Leader is killed
     await page.getByRole("link", { name: "Alerts" }).click();
     await button(page, "Add an alert").click();
     await page.getByRole("combobox", { name: "Table" }).selectOption("air");
+    await page.getByText("More options").click();
     await page.getByLabel("Seconds between evaluations").fill("1");
     await page.getByLabel("Webhook").fill(`http://127.0.0.1:${(receiver.address() as AddressInfo).port}/hook`);
     await page.getByLabel("Name").fill("silent");

@@ -21,6 +21,8 @@ export class Cluster {
   url = "";
   /** The token of an operator session. */
   token = "";
+  /** The owner's link, if `overlay init` has started the node. */
+  invitation = "";
 
   private constructor(readonly directory: string) {}
 
@@ -32,6 +34,11 @@ export class Cluster {
   /** Like `run`, with one node and no tables. */
   static runSingleNode(use: (cluster: Cluster) => Promise<void>, settings = {}) {
     return Cluster.runWith((cluster) => cluster.startSingleNode(settings), use);
+  }
+
+  /** Like `run`, with the node of `overlay init`. */
+  static runInitialized(use: (cluster: Cluster) => Promise<void>) {
+    return Cluster.runWith((cluster) => cluster.init(), use);
   }
 
   private static async runWith(start: (cluster: Cluster) => Promise<void>, use: (cluster: Cluster) => Promise<void>) {
@@ -69,6 +76,13 @@ export class Cluster {
     await this.up();
   }
 
+  private async init() {
+    const args = "init --host 127.0.0.1 --port 0 --device-port 0".split(" ");
+    const output = await this.execute("overlay", args, { OVERLAY_CONFIG: undefined });
+    this.invitation = /https:\S+#invitation=\w+/.exec(output)![0];
+    this.url = new URL(this.invitation).origin;
+  }
+
   private async up() {
     await this.overlay("up", "--detach");
     const link = /(https?:\S+)\/#session=(\S+)/.exec(await this.overlay("console"))!;
@@ -84,8 +98,8 @@ export class Cluster {
     const env = {
       ...process.env,
       OVERLAY_MEMORY: "1TiB",
-      ...variables,
       OVERLAY_CONFIG: join(this.directory, "overlay.json"),
+      ...variables,
     };
     const { stdout, stderr } = await promisify(execFile)(join(BIN_DIR, program), args, { cwd: this.directory, env });
     return stdout + stderr;
@@ -114,7 +128,12 @@ export class Cluster {
 
   /** Adds PurpleAir sensors as the network guide does, and simulates them. The node needs a listener for devices. */
   async simulatePurpleAir(...names: string[]) {
-    await this.write("devices.txt", await this.overlay("device", "add", "purpleair", ...names));
+    await this.simulateDevices(await this.overlay("device", "add", "purpleair", ...names));
+  }
+
+  /** Simulates the PurpleAir sensors whose URLs are in `settings`. */
+  async simulateDevices(settings: string) {
+    await this.write("devices.txt", settings);
     await this.execute("overlay-ingest", ["simulate", "devices.txt"]);
   }
 

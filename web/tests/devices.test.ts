@@ -12,7 +12,8 @@ test("an operator connects a device", ({ page }) =>
     const dialog = page.getByRole("dialog");
     await dialog.getByLabel("Kind").selectOption("line-protocol");
     await dialog.getByLabel("Name", { exact: true }).fill("porch");
-    await dialog.getByLabel("Position").fill("42.1,-122.7");
+    await dialog.getByLabel("Latitude").fill("42.1");
+    await dialog.getByLabel("Longitude").fill("-122.7");
     await dialog.getByRole("button", { name: "Add", exact: true }).click();
 
     const settings = region(page, "Settings for porch");

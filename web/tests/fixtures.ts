@@ -18,14 +18,7 @@ export const test = base.extend<{ open: Open; allowedErrors: RegExp[] }, { clust
   allowedErrors: ({}, use) => use([]),
 
   context: async ({ context, allowedErrors }, use) => {
-    const errors: string[] = [];
-    // Violations of the content security policy are console errors too.
-    context.on("console", (message) => message.type() === "error" && errors.push(message.text()));
-    context.on("weberror", (error) => errors.push(String(error.error().stack)));
-    context.on("request", (request) => {
-      if (!/^(blob:)?http:\/\/127\.0\.0\.1:/.test(request.url())) errors.push(`request to ${request.url()}`);
-    });
-    if (process.env.OVERLAY_WEB_DIST) await serveFromDisk(context, process.env.OVERLAY_WEB_DIST);
+    const errors = await watchForErrors(context);
     await use(context);
     expect(errors.filter((error) => !allowedErrors.some((allowed) => allowed.test(error)))).toEqual([]);
   },
@@ -40,15 +33,28 @@ export const test = base.extend<{ open: Open; allowedErrors: RegExp[] }, { clust
     }),
 });
 
+/** Returns a list that collects console errors and requests to other hosts. */
+export async function watchForErrors(context: BrowserContext): Promise<string[]> {
+  const errors: string[] = [];
+  // Violations of the content security policy are console errors too.
+  context.on("console", (message) => message.type() === "error" && errors.push(message.text()));
+  context.on("weberror", (error) => errors.push(String(error.error().stack)));
+  context.on("request", (request) => {
+    if (!/^(blob:)?https?:\/\/127\.0\.0\.1:/.test(request.url())) errors.push(`request to ${request.url()}`);
+  });
+  if (process.env.OVERLAY_WEB_DIST) await serveFromDisk(context, process.env.OVERLAY_WEB_DIST);
+  return errors;
+}
+
 /** Replaces the console that is embedded in the program, so that a change can be tested without compiling Rust. */
 async function serveFromDisk(context: BrowserContext, directory: string) {
   // The browser does not know that a page from disk is on the loopback address, like the tile server of a test.
   await context.grantPermissions(["local-network-access"]);
-  await context.route(/:\d+\/(assets\/.*|public\/\w+(\?.*)?)?$/, async (route) => {
+  await context.route(/:\d+\/(assets\/.*|preview|public\/\w+(\?.*)?)?$/, async (route) => {
     const { pathname } = new URL(route.request().url());
     if (pathname.startsWith("/assets/")) return route.fulfill({ path: join(directory, pathname) });
     // The policy depends on the node's settings and on the page.
-    const policy = (await fetch(route.request().url())).headers.get("content-security-policy")!;
+    const policy = (await route.fetch()).headers()["content-security-policy"]!;
     const path = join(directory, pathname === "/" ? "index.html" : "public.html");
     return route.fulfill({ path, headers: { "content-security-policy": policy } });
   });

@@ -19,7 +19,7 @@ const HOUR_MS = 3_600_000;
 const HOURS = 96;
 /** The last reading is a few minutes old, so that no sensor is silent while the tests run. */
 const LAST_MS = Date.now() - 60_000;
-/** This ID must be quoted in SQL and in a shell. */
+/** This ID must be quoted in SQL. */
 const PARK = "o'park";
 
 /** The hours of the sensor in the park and the monitor beside it, the latest first. */
@@ -128,11 +128,7 @@ test("a correction covers earlier readings of a site, and a move does not", asyn
   expect(await query(cluster, places)).toContain("site_status\nSt Mary's,38.55,outdoor\nSt Mary's,38.5,indoor\n");
 });
 
-test("the calibration tab fits the nearest monitor, and its command stores the line", async ({
-  page,
-  open,
-  cluster,
-}) => {
+test("the calibration tab fits the nearest monitor, and stores the line", async ({ page, open, cluster }) => {
   const mean = (term: (pair: (typeof PAIRS)[number]) => number) => PAIRS.reduce((sum, it) => sum + term(it), 0) / HOURS;
   const x = mean(({ raw }) => raw);
   const y = mean(({ reference }) => reference);
@@ -161,11 +157,10 @@ test("the calibration tab fits the nearest monitor, and its command stores the l
   await expect(cells("Raw").first()).toHaveText(String(earlier.length));
   await page.getByLabel("Last day").fill("");
 
-  const command = region(page, "Store a calibration").locator("pre");
-  await expect(command).toHaveText(
-    String.raw`overlay calibrate town --site 'o'\''park' --parameter PM2.5 --reference agency:near --apply`,
-  );
-  await run(cluster, `calibrate town --site ${PARK} --parameter PM2.5 --reference agency:near --apply`);
+  await button(page, "Test and apply").click();
+  await expect(page.getByRole("dialog")).toContainText(`In a test of ${HOURS / 2} hours`);
+  await button(page, "Apply").click();
+  await expect(page.getByText("The calibration applies from")).toBeVisible();
   const stored = await query(
     cluster,
     `SELECT max(slope), power(corr(own.value, near.value), 2), sqrt(avg(power(own.value - near.value, 2)))

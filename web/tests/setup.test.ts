@@ -1,4 +1,4 @@
-// Tests declaring and publishing a table on the Tables page.
+// Tests declaring a table on the Tables page, and publishing it.
 
 import { Cluster } from "./cluster";
 import { button, expect, test } from "./fixtures";
@@ -25,15 +25,16 @@ test("declares a table as suggested, publishes it and stops that", ({ page, allo
     await expect(dialog).toContainText("--channels pm25_a,pm25_b");
     await expect(cluster.overlay("table", "declare", "air")).rejects.toThrow();
     await button(dialog, "Declare").click();
-    await button(page, "Publish").click();
+    await page.getByRole("main").getByRole("link", { name: "Publish" }).click();
     const sites = await cluster.overlay("sql", "SELECT site_id, time_zone FROM air_sites", "--format", "csv");
     expect(sites).toContain("roof,Asia/Tokyo");
 
     const published = () => fetch(`${cluster.url}/api/v1/public/air`);
-    await dialog.getByLabel("Title").fill("Our air");
-    await dialog.getByLabel("Show streets").check();
-    await button(dialog, "Publish").click();
-    await expect(page.getByRole("link", { name: "Public page" })).toHaveAttribute("href", "/public/air");
+    await page.getByLabel("Title").fill("Our air");
+    allowedErrors.push(/tile\.openstreetmap\.org|ERR_NAME_NOT_RESOLVED/);
+    await page.getByLabel("Show streets").check();
+    await button(page, "Publish").click();
+    await expect(page.getByRole("link", { name: `${cluster.url}/public/air` })).toHaveAttribute("href", "/public/air");
     expect(await (await published()).json()).toMatchObject({
       title: "Our air",
       map: { attribution: "© OpenStreetMap contributors" },

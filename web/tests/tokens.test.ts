@@ -50,3 +50,45 @@ test("a token for a view lists, queries and charts only that view", ({ page }) =
     },
     { tls: true },
   ));
+
+test("an invitation signs in one browser, until the person is removed", ({ page, browser }, info) =>
+  Cluster.runSingleNode(
+    async (cluster) => {
+      await cluster.importCsv("homes", ["sensor,total", "mine,5"]);
+      await page.goto(/https:\S+/.exec(await cluster.overlay("invite", "Owner", "--role", "admin"))![0]);
+      await button(page, "Accept invitation").click();
+      await page.getByRole("link", { name: "Settings", exact: true }).click();
+      await button(page, "Invite a person").click();
+      await page.getByRole("dialog").getByLabel("Name").fill("María López");
+      await button(page, "Create link").click();
+      const link = await page.getByLabel("Invitation link").inputValue();
+      await expect(button(page, "Remove María López")).toBeVisible();
+      await page.getByRole("region", { name: "People" }).screenshot({ path: info.outputPath("people.png") });
+
+      const preview = await browser.newPage();
+      await preview.goto(link);
+      await expect(button(preview, "Accept invitation")).toBeVisible();
+      const phone = await browser.newPage({ viewport: { width: 390, height: 800 } });
+      await phone.goto(link);
+      await button(phone, "Accept invitation").click();
+      await expect(phone.getByRole("banner")).toContainText("Caretaker");
+      await button(preview, "Accept invitation").click();
+      await expect(preview.getByRole("alert")).toContainText("already used");
+
+      const restarted = await browser.newPage({ storageState: await phone.context().storageState() });
+      await restarted.goto(new URL("#/tables?table=homes&tab=history", link).href);
+      await expect(restarted.getByText("To undo a change, ask an administrator.")).toBeVisible();
+      await expect(restarted.getByRole("button", { name: /^(Remove|Undo|Declare|Choose a file)$/ })).toHaveCount(0);
+      await phone.goto(new URL("#/settings", link).href);
+      await button(phone, "Sign in another device").click();
+      await expect(phone.getByLabel("Invitation link")).toHaveValue(/#invitation=\w{64}$/);
+      await expect(button(phone, "Invite a person")).toHaveCount(0);
+      await phone.screenshot({ path: info.outputPath("phone.png") });
+
+      await button(page, "Remove María López").click();
+      await button(page.getByRole("dialog"), "Remove").click();
+      await expect(restarted.getByText("is revoked").first()).toBeVisible();
+      await Promise.all([preview, phone, restarted].map((other) => other.close()));
+    },
+    { tls: true },
+  ));

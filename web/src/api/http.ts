@@ -10,7 +10,12 @@ export const role = signal("read");
 /** Whether the token is restricted to some tables. The snapshot then has only those, and no nodes or queries. */
 export const isRestricted = signal(false);
 export const isOperator = computed(() => role.value === "admin");
-export const mayWrite = computed(() => role.value !== "read");
+/** Whether the role may change and remove rows and tables. */
+export const mayWrite = computed(() => ["write", "admin"].includes(role.value));
+/** Whether the role may manage devices, public pages and webhooks. */
+export const mayTend = computed(() => ["caretaker", "admin"].includes(role.value));
+/** Whether the role may change flags, sites, calibrations and alerts. */
+export const mayAnnotate = computed(() => mayWrite.value || mayTend.value);
 export const hasAccessToken = computed(() => sessionToken.value.startsWith("ovl_"));
 
 /** A failed request. `reason` is a code from docs/reference/errors.md, if the node sent one. */

@@ -25,7 +25,7 @@ export async function read<T>(
   operation: string,
   table: string,
   params: RequestOptions["params"],
-  signal: AbortSignal,
+  signal?: AbortSignal,
 ): Promise<T> {
   return (await request("GET", `${operation}/${encodeURIComponent(table)}`, { params, signal })).json();
 }

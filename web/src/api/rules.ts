@@ -28,8 +28,7 @@ interface Rules {
   fresh_max_ms: number;
   /** A reading that is further in the future comes from a wrong clock. */
   clock_lead_max_ms: number;
-  /** The defaults of a public page and of an alert. */
-  grid_m: number;
+  /** The defaults of an alert. */
   alert_interval_s: number;
   health_interval_s: number;
   stale_after_s: number;

@@ -51,3 +51,8 @@ export function roundStep(value: number): number {
   const power = 10 ** Math.floor(Math.log10(value));
   return power * ([1, 2, 5].find((factor) => factor * power >= value) ?? 10);
 }
+
+/** Gives a message of the node a capital letter and a full stop. */
+export function sentence(message: string): string {
+  return capitalize(message) + (/[.?!]$/.test(message) ? "" : ".");
+}

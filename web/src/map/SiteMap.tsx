@@ -5,7 +5,7 @@
 
 import { control, latLngBounds, Map as LeafletMap, type LatLngBounds, type LeafletMouseEvent } from "leaflet";
 import "leaflet/dist/leaflet.css";
-import { Maximize, Minus, Plus, type LucideIcon } from "lucide-preact";
+import { MapPin, Maximize, Minus, Plus, type LucideIcon } from "lucide-preact";
 import type { ComponentChildren } from "preact";
 import { useEffect, useLayoutEffect, useMemo, useRef, useState } from "preact/hooks";
 import { useRequest, useSize } from "../lib/hooks";
@@ -14,7 +14,7 @@ import { drawNames, drawSites, layOut, type Box, type Markers } from "./drawing"
 import "./map.css";
 import { loadPlaces, placesVersion } from "./places";
 import { createTiles, loadTileSettings, type StreetMap } from "./tiles";
-import { isInside, type MapSite, type Place, type View } from "./view";
+import { isInside, locate, type MapSite, type Place, type View } from "./view";
 
 const POINTER_RADIUS_PX = 16;
 /** The width that the buttons take from the map. */
@@ -26,6 +26,8 @@ const CREDIT_PX = 42;
 const SMOOTH_SITES_MAX = 1000;
 /** The zoom level at which a single site is shown with its surroundings. */
 const FIT_ZOOM_MAX = 14;
+const PIN_ZOOM = 11;
+const PIN_ZOOM_STEP = 4;
 
 const ENGLISH = {
   controls: "Map controls. The arrow keys move the map, and + and - zoom it.",
@@ -47,13 +49,16 @@ interface SiteMapProps extends Markers {
   streetMap?: StreetMap | null;
   words?: typeof ENGLISH;
   usesMiles?: boolean;
+  /** A position that the user chooses with a click. */
+  pin?: Omit<Place, "name">;
+  onPin?: (latitude: number, longitude: number) => void;
   /** Messages, which are shown in a corner. */
   children?: ComponentChildren;
 }
 
 export function SiteMap(props: SiteMapProps) {
   const { sites, classes, measures, styles, selected, describe, onSelect, streetMap, children } = props;
-  const { words = ENGLISH, usesMiles = false } = props;
+  const { words = ENGLISH, usesMiles = false, pin, onPin } = props;
   const { container, map, currentView, restingView, reset } = useLeaflet(sites, children ? MESSAGE_PX : 0);
   const view = (sites.length > SMOOTH_SITES_MAX && restingView) || currentView;
   const shift = { transform: view === currentView ? "none" : transformBetween(view!, currentView!) };
@@ -104,11 +109,20 @@ export function SiteMap(props: SiteMapProps) {
     const handlers = {
       mousemove: (event: LeafletMouseEvent) => setPointed(siteAt(event)),
       mouseout: () => setPointed(undefined),
-      click: (event: LeafletMouseEvent) => onSelect(siteAt(event)),
+      click: (event: LeafletMouseEvent) =>
+        onPin ? onPin(event.latlng.lat, event.latlng.wrap().lng) : onSelect(siteAt(event)),
     };
     map.on(handlers);
     return () => void map.off(handlers);
   });
+
+  const pinAt = pin && currentView && locate([pin], currentView)[0];
+  useEffect(() => {
+    if (!pinAt) return;
+    // Each click on a map of a whole country leads closer.
+    const zoom = Math.max(currentView.zoom, Math.min(currentView.zoom + PIN_ZOOM_STEP, PIN_ZOOM));
+    if (zoom > currentView.zoom || !isInside(pinAt, currentView)) map!.setView([pin.latitude, pin.longitude], zoom);
+  }, [pin?.latitude, pin?.longitude, currentView === undefined]);
 
   const [x, y] = layout?.positions[pointed ?? -1] ?? [];
   const problem =
@@ -120,6 +134,7 @@ export function SiteMap(props: SiteMapProps) {
       <canvas ref={halos} style={shift} class="above" />
       <canvas ref={names} style={shift} class="above" />
       <canvas ref={foreground} style={shift} class="above" role="img" aria-label={words.picture} />
+      {pinAt && <MapPin class="pin" style={{ left: `${pinAt[0]}px`, top: `${pinAt[1]}px` }} />}
       <div class="map-buttons">
         <MapButton icon={Plus} label={words.zoomIn} onClick={() => map!.zoomIn()} />
         <MapButton icon={Minus} label={words.zoomOut} onClick={() => map!.zoomOut()} />

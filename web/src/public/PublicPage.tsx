@@ -1,7 +1,8 @@
 // Shows the current air quality of a published table: as a whole page, or with `?embed` in the compact form for a frame.
 
 import { Download, ExternalLink } from "lucide-preact";
-import { useEffect, useRef, useState } from "preact/hooks";
+import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
+import type { Loaded } from "../lib/hooks";
 import { useRefreshed, useTicks } from "../lib/refresh";
 import { Legend } from "../map/Legend";
 import { SiteMap } from "../map/SiteMap";
@@ -31,6 +32,23 @@ export function PublicPage() {
   const sites = data?.sites.length ?? 0;
   useEffect(() => setPoll(Math.max(POLL_MS_MIN, Math.min(sites * POLL_MS_PER_SITE, POLL_MS_MAX))), [sites]);
 
+  return <Page data={data} error={error} />;
+}
+
+/** Shows the draft that the console sends to its frame. It is inert, because a draft has no histories and no links. */
+export function PreviewPage() {
+  const [draft, setDraft] = useState<Network>();
+  useLayoutEffect(() => {
+    document.getElementById("app")!.inert = true;
+    addEventListener(
+      "message",
+      ({ origin, data }) => origin === location.origin && data?.draft && setDraft(data.draft),
+    );
+  }, []);
+  return <Page data={draft} />;
+}
+
+function Page({ data, error }: Loaded<Network>) {
   const network = error instanceof NotPublished ? undefined : data;
   const { page } = texts();
   const hasOwnTitle = network?.title && network.title !== LANGUAGES.en!.page.title;

@@ -5,11 +5,11 @@ import "../styles/controls.css";
 import "../styles/content.css";
 import { render } from "preact";
 import { applyLanguage } from "./LanguageSelect";
-import { PublicPage } from "./PublicPage";
+import { PreviewPage, PublicPage } from "./PublicPage";
 import { replaceElementsWhenTextChanges } from "./translator";
 import "./public.css";
 import "./embed.css";
 
 applyLanguage();
 replaceElementsWhenTextChanges();
-render(<PublicPage />, document.getElementById("app")!);
+render(location.pathname === "/preview" ? <PreviewPage /> : <PublicPage />, document.getElementById("app")!);

@@ -6,6 +6,7 @@ import {
   Bell,
   Copyright,
   Database,
+  Globe,
   Inbox,
   Lock,
   LogOut,
@@ -14,6 +15,7 @@ import {
   RadioTower,
   Scale,
   SearchX,
+  Settings,
   ShieldCheck,
   SquareTerminal,
   Sun,
@@ -21,7 +23,7 @@ import {
 } from "lucide-preact";
 import { useEffect, useErrorBoundary } from "preact/hooks";
 import { hasSnapshot, isSingleNode, snapshot, streamError } from "../api/cluster";
-import { hasAccessToken, isForbidden, isOperator, isRestricted, isUnauthenticated, mayWrite } from "../api/http";
+import { hasAccessToken, isForbidden, isOperator, isRestricted, isUnauthenticated, role } from "../api/http";
 import { loadRules } from "../api/rules";
 import { consoleUrl } from "../api/session";
 import { useSitesTimeZone } from "../api/timeZone";
@@ -33,8 +35,11 @@ import { ClusterPage } from "../pages/cluster/ClusterPage";
 import { Badge, Empty, Failure, Loading, Notice } from "../ui/content";
 import { Button } from "../ui/controls";
 import { Toast } from "../ui/toast";
+import { BackupPrompt } from "./BackupPrompt";
 import { Home } from "./Home";
-import { SignIn, switchToken } from "./SignIn";
+import { Invitation } from "./Invitation";
+import { Problems } from "./Problems";
+import { SignIn, signOut } from "./SignIn";
 import "./shell.css";
 
 const PAGES = [
@@ -46,7 +51,13 @@ const PAGES = [
   { title: "Air", icon: Wind, load: async () => (await import("../pages/air/AirPage")).AirPage },
   { title: "Sensors", icon: RadioTower, load: async () => (await import("../pages/sensors/SensorsPage")).SensorsPage },
   { title: "Alerts", icon: Bell, load: async () => (await import("../pages/alerts/AlertsPage")).AlertsPage },
+  { title: "Publish", icon: Globe, load: async () => (await import("../pages/publish/PublishPage")).PublishPage },
   { title: "Writes", icon: Inbox, load: async () => (await import("../pages/writes/WritesPage")).WritesPage },
+  {
+    title: "Settings",
+    icon: Settings,
+    load: async () => (await import("../pages/settings/SettingsPage")).SettingsPage,
+  },
 ].map((page) => ({ ...page, name: page.title.toLowerCase() }));
 
 /** A single node lists its data first, and omits the pages that compare nodes and teams. Links to them still work. */
@@ -62,8 +73,9 @@ const RESTRICTED_PAGES = PAGES.filter(({ name }) => ["sql", "air"].includes(name
  * The pages that take the time zone from the largest table. Air and Sensors take it from the table that they show.
  * Cluster and Fairness keep the last one, so that they add no query to those that they measure.
  */
-const PAGES_WITH_DEFAULT_SITES = ["sql", "tables", "alerts", "writes", "queries"];
+const PAGES_WITH_DEFAULT_SITES = ["sql", "tables", "alerts", "writes", "queries", "settings"];
 
+const ROLE_LABELS: Record<string, string> = { admin: "Operator", write: "Read and write", caretaker: "Caretaker" };
 const OTHER_NODES_MAX = 6;
 const needsSignIn = computed(() => isUnauthenticated(streamError.value) || isForbidden(streamError.value));
 
@@ -71,7 +83,8 @@ export function App() {
   const isHome = route.value.page === "" && isSingleNode.value;
   const pages = isRestricted.value ? RESTRICTED_PAGES : PAGES;
   const current = isHome ? undefined : pages.find((page) => page.name === (route.value.page || pages[0]!.name));
-  const title = current?.title ?? (isHome ? "Loading" : "Page not found");
+  const invitation = /^#invitation=(\w*)/.exec(location.hash)?.[1];
+  const title = invitation ? "Invitation" : (current?.title ?? (isHome ? "Loading" : "Page not found"));
   const links = !hasSnapshot.value ? [] : isSingleNode.value ? SINGLE_NODE_PAGES : pages;
   useEffect(() => void (document.title = `${title} · Overlay`), [title]);
   return (
@@ -94,7 +107,11 @@ export function App() {
       <main>
         <h1 class="visually-hidden">{title}</h1>
         {!needsSignIn.value && <ConnectionNotice />}
-        {needsSignIn.value ? (
+        <Problems />
+        {!needsSignIn.value && <BackupPrompt />}
+        {invitation ? (
+          <Invitation key={invitation} code={invitation} />
+        ) : needsSignIn.value ? (
           <SignIn />
         ) : isHome ? (
           <Home />
@@ -136,11 +153,14 @@ function SessionState() {
       ) : (
         <Badge tone={node ? "good" : "idle"} label={node ? `Live from ${node}` : "Connecting"} />
       )}
-      <span class="access" title={isOperator.value ? undefined : "Run `overlay console` for an operator link"}>
+      <span
+        class="access"
+        title={isOperator.value || hasAccessToken.value ? undefined : "Run `overlay console` for an operator link"}
+      >
         {isOperator.value ? <ShieldCheck /> : <Lock />}
-        <span>{isOperator.value ? "Operator" : mayWrite.value ? "Read and write" : "Read-only"}</span>
+        <span>{ROLE_LABELS[role.value] ?? "Read-only"}</span>
       </span>
-      {hasAccessToken.value && <Button icon={LogOut} label="Sign out" kind="quiet" onClick={() => switchToken("")} />}
+      {hasAccessToken.value && <Button icon={LogOut} label="Sign out" kind="quiet" onClick={signOut} />}
       <Button
         icon={isDark ? Sun : Moon}
         label={`Use the ${isDark ? "light" : "dark"} theme`}

@@ -14,6 +14,11 @@ export function switchToken(token: string) {
   location.reload();
 }
 
+/** Asks first, because an invited person has no way back without a new link. */
+export function signOut() {
+  if (confirm("Sign out? To sign in again, you will need a new link or a token.")) switchToken("");
+}
+
 async function loadPublicPages(signal: AbortSignal): Promise<{ title: string; path: string }[]> {
   const response = await fetch("/api/v1/public", { signal });
   const pages: { table: string; title: string }[] = response.ok ? await response.json() : [];
@@ -43,7 +48,7 @@ export function SignIn() {
       ))}
       <Empty icon={KeyRound} title="Sign in to this cluster">
         <span>
-          An administrator creates tokens with <code>overlay cluster token create</code>.
+          Ask an administrator for an invitation link, or enter a token, such as the one in <code>admin.token</code>.
         </span>
       </Empty>
       {sessionToken.value && <Notice tone="bad">Not signed in: {streamError.value?.message}.</Notice>}

@@ -1,38 +1,32 @@
 // Asks before an action that changes something, and stays open with the error if the action fails.
 
 import type { ComponentChildren } from "preact";
-import { useEffect, useRef, useState } from "preact/hooks";
-import { Card, Failure } from "./content";
+import { useEffect, useRef } from "preact/hooks";
+import { Card } from "./content";
 import { Button } from "./controls";
-import { report } from "./toast";
+import { FormError, useSubmit } from "./form";
 
 interface ActionDialogProps {
   title: string;
   /** The name of the button, a verb. */
   action: string;
   kind: "primary" | "danger";
+  disabled?: boolean;
   /** Returns the message to show after success. */
   onSubmit: () => Promise<string>;
   onClose: () => void;
   children: ComponentChildren;
 }
 
-export function ActionDialog({ title, action, kind, onSubmit, onClose, children }: ActionDialogProps) {
+export function ActionDialog({ title, action, kind, disabled, onSubmit, onClose, children }: ActionDialogProps) {
   const dialog = useRef<HTMLDialogElement>(null);
-  const [state, setState] = useState<{ isBusy?: boolean; error?: Error }>({});
   useEffect(() => dialog.current!.showModal(), []);
 
-  async function submit(event: Event) {
-    event.preventDefault();
-    setState({ isBusy: true });
-    try {
-      const message = await onSubmit();
-      void report(async () => message);
-      dialog.current?.close();
-    } catch (error) {
-      setState({ error: error as Error });
-    }
-  }
+  const { submit, clearError, ...state } = useSubmit(async () => {
+    const message = await onSubmit();
+    dialog.current?.close();
+    return message;
+  });
   return (
     <dialog
       ref={dialog}
@@ -41,18 +35,18 @@ export function ActionDialog({ title, action, kind, onSubmit, onClose, children 
       onClose={onClose}
       onCancel={(event) => state.isBusy && event.preventDefault()}
     >
-      <form onSubmit={submit}>
+      <form onSubmit={submit} onInput={clearError}>
         <Card title={title}>
           <div class="body">
             {children}
-            {state.error && <Failure title="The request failed" error={state.error} />}
+            {state.error && <FormError error={state.error} />}
           </div>
           <footer>
             <div class="actions">
               <Button disabled={state.isBusy} onClick={() => dialog.current!.close()}>
                 Cancel
               </Button>
-              <Button kind={kind} disabled={state.isBusy}>
+              <Button kind={kind} disabled={disabled || state.isBusy}>
                 {action}
               </Button>
             </div>

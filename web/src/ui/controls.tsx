@@ -2,7 +2,7 @@
 
 import { Lock, type LucideIcon } from "lucide-preact";
 import type { ComponentChildren } from "preact";
-import { isOperator } from "../api/http";
+import { hasAccessToken, isOperator } from "../api/http";
 
 interface ButtonProps {
   icon?: LucideIcon;
@@ -10,19 +10,22 @@ interface ButtonProps {
   label?: string;
   kind?: "primary" | "danger" | "quiet";
   disabled?: boolean;
+  /** If false, the button is hidden from a signed-in role, and disabled for a user who can still become an operator. */
+  isAllowed?: boolean;
   /** A button without a handler submits its form. */
   onClick?: () => void;
   children?: ComponentChildren;
 }
 
-export function Button({ icon: Icon, label, kind, disabled, onClick, children }: ButtonProps) {
+export function Button({ icon: Icon, label, kind, disabled, isAllowed = true, onClick, children }: ButtonProps) {
+  if (!isAllowed && hasAccessToken.value) return null;
   return (
     <button
       type={onClick ? "button" : "submit"}
       class={`button ${kind ?? ""} ${children ? "" : "icon"}`}
       aria-label={label}
       title={label}
-      disabled={disabled}
+      disabled={disabled || !isAllowed}
       onClick={onClick && (() => onClick())}
     >
       {Icon && <Icon />}
@@ -93,9 +96,13 @@ export function OperatorHint({ action }: { action: string }) {
   return (
     <p class="hint locked">
       <Lock />
-      <span>
-        To {action}, run <code>overlay console</code> and open its link.
-      </span>
+      {hasAccessToken.value ? (
+        <span>To {action}, ask an administrator.</span>
+      ) : (
+        <span>
+          To {action}, run <code>overlay console</code> and open its link.
+        </span>
+      )}
     </p>
   );
 }

@@ -31,7 +31,7 @@ export async function report(action: () => Promise<string>) {
 }
 
 /** Formats the names and commands that a node's messages quote in backticks. */
-function withCode(text: string) {
+export function withCode(text: string) {
   return text.split(/`([^`]*)`/).map((part, index) => (index % 2 ? <code key={index}>{part}</code> : part));
 }
 

@@ -139,8 +139,9 @@ function TableView({ table, names }: { table: TableDescription; names: string[] 
       <Placeholder title="This table cannot be mapped yet">
         {network ? (
           <p>
-            Its sites have no coordinates. Set them with <code>overlay site</code>, or name their columns or their table
-            with <code>overlay table declare</code>.
+            Its sites have no coordinates.{" "}
+            <a href={href("sensors", { table: network.name, tab: "sites" })}>Place them on a map</a>, or name their
+            columns or their table with <code>overlay table declare</code>.
           </p>
         ) : (
           <p>

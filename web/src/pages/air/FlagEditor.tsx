@@ -2,12 +2,12 @@
 
 import { Flag, Trash2 } from "lucide-preact";
 import { useLayoutEffect, useRef, useState } from "preact/hooks";
-import { mayWrite } from "../../api/http";
+import { mayAnnotate } from "../../api/http";
 import { capitalize } from "../../lib/format";
 import { useRequest } from "../../lib/hooks";
 import { dateTime, fromWallClock, wallClock } from "../../lib/time";
-import { Failure } from "../../ui/content";
 import { Button, Checkbox, OperatorHint, Select } from "../../ui/controls";
+import { FormError } from "../../ui/form";
 import { report } from "../../ui/toast";
 import type { Selection, Site } from "./data";
 import { addRule, removeRule, type Range, type Rule } from "./flags";
@@ -29,11 +29,7 @@ export function FlagEditor({ selection, site, rules, draft, onDraft, onStart }: 
   // The control that had the keyboard focus disappears.
   const restoreFocus = () => requestAnimationFrame(() => hint.current?.querySelector("button")?.focus());
   if (!source.network) {
-    return (
-      <p class="hint">
-        Only a table with air-quality views has flags. See <code>overlay table declare</code>.
-      </p>
-    );
+    return <p class="hint">Only a table with air-quality views has flags. Declare it on the Tables page.</p>;
   }
   const remove = (rule: Rule) =>
     report(async () => {
@@ -43,7 +39,7 @@ export function FlagEditor({ selection, site, rules, draft, onDraft, onStart }: 
     });
   return (
     <>
-      {!mayWrite.value ? (
+      {!mayAnnotate.value ? (
         <OperatorHint action="flag readings" />
       ) : draft ? (
         <FlagForm
@@ -77,7 +73,7 @@ export function FlagEditor({ selection, site, rules, draft, onDraft, onStart }: 
                     .join(" · ")}
                 </span>
               </span>
-              {mayWrite.value && (
+              {mayAnnotate.value && (
                 <Button
                   icon={Trash2}
                   kind="quiet"
@@ -154,7 +150,7 @@ function FlagForm({ selection, site, draft, onDraft, onClose }: FlagFormProps) {
         <input value={reason} onInput={(event) => setReason(event.currentTarget.value)} />
       </label>
       <Checkbox label="Confirm despite the neighbours" checked={isConfirming} onChange={setConfirming} />
-      {error && <Failure title="Cannot store the flag" error={error} />}
+      {error && <FormError error={error} />}
       <div class="row">
         <Checkbox label="All parameters" checked={isForAll} onChange={setForAll} />
         <div class="actions">

@@ -2,7 +2,7 @@
 
 import type { EChartsOption } from "echarts";
 import { useMemo, useRef, useState } from "preact/hooks";
-import { mayWrite } from "../../api/http";
+import { mayAnnotate } from "../../api/http";
 import { compact, count } from "../../lib/format";
 import { useRequest } from "../../lib/hooks";
 import { theme, themeValue } from "../../lib/theme";
@@ -94,7 +94,7 @@ export function TimeSeries({ selection, site, stretch, time_ms, isPresent, Chart
   const removed = useMemo(() => removedRuns(lines?.hours ?? []), [lines]);
 
   const rules = flags.filter(({ site_id }) => site_id === site.key);
-  const isFlaggable = source.network !== undefined && mayWrite.value;
+  const isFlaggable = source.network !== undefined && mayAnnotate.value;
   // These return the position of an instant or a pointer across the plot, from 0 to 1.
   const clamp = (fraction: number) => Math.max(0, Math.min(1, fraction));
   const ofTime = (ms: number) => clamp(isFinite(ms) ? (wallClock(ms, timeZone) - min) / (max - min) : ms);

@@ -22,7 +22,7 @@ export interface Range {
 
 export type Rule = StoredRule & Range;
 
-/** Loads the rules that apply to a parameter. */
+/** Loads the rules that apply to a parameter. If that is empty, loads all, and the notes of repairs. */
 export async function loadFlags(table: string, parameter: string, signal: AbortSignal): Promise<Rule[]> {
   const rules = await read<StoredRule[]>("flags", table, { parameter }, signal);
   return rules.map((rule) => ({

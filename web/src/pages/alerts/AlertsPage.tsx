@@ -1,8 +1,10 @@
-// Lists the alerts with their firing rows, and adds, tests and removes them.
+// Lists the alerts with their firing rows, and adds, edits, tests and removes them.
 
-import { Bell, Plus, Send, Trash2 } from "lucide-preact";
+import { Bell, Pencil, Plus, Send, Trash2 } from "lucide-preact";
 import { useState } from "preact/hooks";
-import { getJson, isOperator, mayWrite, request } from "../../api/http";
+import { getJson, mayTend, mayAnnotate, request } from "../../api/http";
+import { describeDestination } from "../../api/notifications";
+import { rules } from "../../api/rules";
 import { localTime } from "../../api/timeZone";
 import { count, duration } from "../../lib/format";
 import { useRequest } from "../../lib/hooks";
@@ -13,7 +15,7 @@ import { ActionDialog } from "../../ui/ActionDialog";
 import { Badge, Card, Empty, Figures, Notice, Pending, Scroll, ScrollTable } from "../../ui/content";
 import { Button, OperatorHint } from "../../ui/controls";
 import { report } from "../../ui/toast";
-import { AddDialog } from "./AddDialog";
+import { AlertDialog, type AlertRule } from "./AlertDialog";
 import "./alerts.css";
 
 const REFRESH_MS = 2000;
@@ -27,12 +29,7 @@ const STATES = {
 } satisfies Record<string, Status>;
 
 /** An item of `/api/v1/alerts`. Times are in Unix milliseconds. */
-interface Alert {
-  name: string;
-  sql: string;
-  template: object | null;
-  interval_s: number;
-  webhook: string | null;
+interface Alert extends AlertRule {
   state: keyof typeof STATES;
   message: string | null;
   evaluated_at: number | null;
@@ -57,16 +54,17 @@ export function AlertsPage() {
   const refresh = () => setVersion((version) => version + 1);
   const ticks = useTicks(REFRESH_MS);
   const alerts = useRequest("alerts", (signal) => getJson<Alert[]>("alerts", signal), version + ticks);
-  const isAdding = route.value.params.add !== undefined && mayWrite.value;
-  const [removing, setRemoving] = useState<string>();
+  const isAdding = route.value.params.add !== undefined && mayAnnotate.value;
+  const [removing, setRemoving] = useState<Alert>();
+  const [edited, setEdited] = useState<Alert>();
 
   async function remove() {
-    await request("DELETE", `alerts/${removing}`);
+    await request("DELETE", `alerts/${removing!.name}`);
     refresh();
-    return `Removed the alert ${removing}.`;
+    return `Removed the alert ${removing!.title ?? removing!.name}.`;
   }
   const add = (
-    <Button icon={Plus} kind="primary" disabled={!mayWrite.value} onClick={() => setParams({ add: "" })}>
+    <Button icon={Plus} kind="primary" isAllowed={mayAnnotate.value} onClick={() => setParams({ add: "" })}>
       Add an alert
     </Button>
   );
@@ -77,48 +75,56 @@ export function AlertsPage() {
           <Pending request={alerts} what="the alerts" />
         ) : alerts.data.length === 0 ? (
           <Empty icon={Bell} title="There are no alerts">
-            An alert reports silent sensors, bad air or stuck values, and can call a webhook.
-            {!mayWrite.value && <OperatorHint action="add one" />}
+            An alert reports silent sensors, bad air or stuck values, and can send e-mail or call a webhook.
+            {!mayAnnotate.value && <OperatorHint action="add one" />}
           </Empty>
         ) : (
           <Scroll label="List of alerts">
             {alerts.data.map((alert) => (
-              <AlertDetails key={alert.name} alert={alert} onRemove={() => setRemoving(alert.name)} />
+              <AlertDetails
+                key={alert.name}
+                alert={alert}
+                onEdit={() => setEdited(alert)}
+                onRemove={() => setRemoving(alert)}
+              />
             ))}
           </Scroll>
         )}
       </Card>
+      {edited && (
+        <AlertDialog alerts={alerts.data ?? []} edited={edited} onSave={refresh} onClose={() => setEdited(undefined)} />
+      )}
       {isAdding && (
-        <AddDialog
-          names={alerts.data?.map(({ name }) => name) ?? []}
-          onAdd={refresh}
+        <AlertDialog
+          alerts={alerts.data ?? []}
+          onSave={refresh}
           onClose={() => setParams({ add: undefined, table: undefined })}
         />
       )}
       {removing && (
         <ActionDialog
-          title={`Remove ${removing}`}
+          title={`Remove ${removing.title ?? removing.name}`}
           action="Remove"
           kind="danger"
           onSubmit={remove}
           onClose={() => setRemoving(undefined)}
         >
-          <p>Its webhook will not be told when the firing rows end.</p>
+          <p>Nobody will be told when its present warnings end.</p>
         </ActionDialog>
       )}
     </div>
   );
 }
 
-function AlertDetails({ alert, onRemove }: { alert: Alert; onRemove: () => void }) {
-  const { name, instances } = alert;
+function AlertDetails({ alert, onEdit, onRemove }: { alert: Alert; onEdit: () => void; onRemove: () => void }) {
+  const { name, title = name, instances } = alert;
   const [isTesting, setTesting] = useState(false);
   const rows = instances.map(({ site_name, labels, values, summary, is_ending }): Record<string, unknown> => ({
     ...(alert.template ? { Now: summary } : { site_name, ...labels, ...values }),
     State: is_ending ? "Ending" : null,
   }));
   const columns = [...new Set(rows.flatMap(Object.keys))].filter((name) => rows.some((row) => row[name] != null));
-  const mayRemove = alert.webhook ? isOperator.value : mayWrite.value;
+  const mayChange = alert.webhook ? mayTend.value : mayAnnotate.value;
 
   async function test() {
     const response = await request("POST", `test-alert/${name}`);
@@ -131,24 +137,26 @@ function AlertDetails({ alert, onRemove }: { alert: Alert; onRemove: () => void 
     void report(test).finally(() => setTesting(false));
   }
   return (
-    <section class="body" aria-label={`Alert ${name}`}>
+    <section class={alert.template ? "body sentences" : "body"} aria-label={`Alert ${title}`}>
       <div class="row">
-        <h3>{name}</h3>
+        <h3>{title}</h3>
         <Badge {...STATES[alert.state]} />
         <div class="actions">
           {alert.webhook && (
-            <Button icon={Send} disabled={!isOperator.value || isTesting} onClick={startTest}>
+            <Button icon={Send} isAllowed={mayTend.value} disabled={isTesting} onClick={startTest}>
               Send a test
             </Button>
           )}
-          <Button icon={Trash2} label={`Remove ${name}`} kind="quiet" disabled={!mayRemove} onClick={onRemove} />
+          <Button icon={Pencil} label={`Edit ${title}`} kind="quiet" isAllowed={mayChange} onClick={onEdit} />
+          <Button icon={Trash2} label={`Remove ${title}`} kind="quiet" isAllowed={mayChange} onClick={onRemove} />
         </div>
       </div>
       <Figures
         items={{
+          "Fires when": describeCondition(alert),
           Interval: duration(alert.interval_s * 1000),
           "Last evaluation": alert.evaluated_at ? localTime(alert.evaluated_at) : "None yet",
-          Webhook: alert.webhook ?? "None",
+          "Sends to": alert.webhook ? describeDestination(alert.webhook) : "Nobody",
         }}
       />
       {alert.message && <Notice tone="warn">{alert.message}</Notice>}
@@ -159,7 +167,7 @@ function AlertDetails({ alert, onRemove }: { alert: Alert; onRemove: () => void 
       )}
       {alert.dropped > 0 && <Notice tone="warn">Gave up {count(alert.dropped, "notification")}.</Notice>}
       {rows.length > 0 && (
-        <ScrollTable label={`Firing rows of ${name}`} names={["Firing since", ...columns]}>
+        <ScrollTable label={`Firing rows of ${title}`} names={["Firing since", ...columns]}>
           {instances.map(({ id, started_at }, index) => (
             <tr key={id}>
               <td>{localTime(started_at)}</td>
@@ -176,4 +184,12 @@ function AlertDetails({ alert, onRemove }: { alert: Alert; onRemove: () => void 
       </details>
     </section>
   );
+}
+
+function describeCondition({ template }: Alert): string {
+  if (!template) return "Its statement returns rows";
+  if (template.kind === "health") return "A sensor has a problem";
+  if (template.kind === "aqi")
+    return `${rules.indices.find(({ name }) => name === template.index)?.label} is ${template.lowest} or more`;
+  return `A sensor is ${template.kind} for ${duration(template.seconds * 1000)}`;
 }

@@ -80,7 +80,7 @@ export function Load() {
         <textarea aria-label="Statement" rows={2} spellcheck={false} required {...statement} />
       </fieldset>
       {remaining_s === null ? (
-        <Button icon={Play} kind="primary" disabled={!isOperator.value}>
+        <Button icon={Play} kind="primary" isAllowed={isOperator.value}>
           Start load
         </Button>
       ) : (

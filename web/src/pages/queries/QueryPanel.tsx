@@ -38,7 +38,7 @@ export function QueryPanel({ id }: { id: string }) {
     return `Cancelled query ${id}.`;
   }
   const cancelButton = isActive(query) && (
-    <Button icon={Ban} kind="danger" disabled={!isOperator.value} onClick={() => report(cancel)}>
+    <Button icon={Ban} kind="danger" isAllowed={isOperator.value} onClick={() => report(cancel)}>
       Cancel
     </Button>
   );

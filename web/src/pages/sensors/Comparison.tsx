@@ -1,7 +1,8 @@
-// Shows how a sensor agrees with a reference, its calibrations, and the command that stores a new one.
+// Shows how a sensor agrees with a reference, and its calibrations.
 
-import { ChartScatter, Copy } from "lucide-preact";
-import { useMemo } from "preact/hooks";
+import { ChartScatter } from "lucide-preact";
+import { useMemo, useState } from "preact/hooks";
+import { mayAnnotate } from "../../api/http";
 import { rules } from "../../api/rules";
 import { localTime, timeZone } from "../../api/timeZone";
 import { count, number } from "../../lib/format";
@@ -10,7 +11,7 @@ import { unitSymbol } from "../../map/readings";
 import { Chart } from "../../ui/Chart";
 import { Badge, Card, Empty, ScrollTable } from "../../ui/content";
 import { Button } from "../../ui/controls";
-import { report } from "../../ui/toast";
+import { CalibrateDialog } from "./CalibrateDialog";
 import { scatterOption, timeOption } from "./charts";
 import type { Choice, Line, Pairs, Stored } from "./pairs";
 
@@ -22,6 +23,7 @@ interface ComparisonProps {
 
 export function Comparison({ table, choice, pairs }: ComparisonProps) {
   const unit = unitSymbol(pairs.unit, rules.unit_symbols);
+  const [isApplying, setApplying] = useState(false);
   const options = useMemo(
     () => ({ scatter: scatterOption(pairs, unit), time: timeOption(pairs.hours, unit, timeZone.value) }),
     [pairs, theme.value, timeZone.value],
@@ -33,7 +35,6 @@ export function Comparison({ table, choice, pairs }: ComparisonProps) {
       </Empty>
     );
   }
-  const command = calibrateCommand(table, { ...choice, reference_site: pairs.reference_site! });
   const limit = pairs.is_truncated && `latest ${count(pairs.hours.length, "hour")}`;
   return (
     <div class="calibration-charts">
@@ -54,18 +55,30 @@ export function Comparison({ table, choice, pairs }: ComparisonProps) {
       </div>
       <Card
         title="Store a calibration"
-        class="command"
-        actions={<Button icon={Copy} label="Copy the command" kind="quiet" onClick={() => copy(command)} />}
+        class="store"
+        actions={
+          mayAnnotate.value && (
+            <Button kind="primary" onClick={() => setApplying(true)}>
+              Test and apply
+            </Button>
+          )
+        }
       >
         <div class="body">
           {pairs.fit && <p>Least squares: reference = {formula(pairs.fit)}</p>}
-          <pre>{command}</pre>
           <p class="hint">
-            This line is fitted to all hours but gross outliers. The command fits the first half, tests that line on the
-            second, and stores it unless it is worse.
+            This line is fitted to all hours but gross outliers. A calibration is fitted to the first half and tested on
+            the second. You see the result before you apply it.
           </p>
         </div>
       </Card>
+      {isApplying && (
+        <CalibrateDialog
+          {...{ table, unit }}
+          choice={{ ...choice, reference_site: pairs.reference_site! }}
+          onClose={() => setApplying(false)}
+        />
+      )}
     </div>
   );
 }
@@ -127,29 +140,4 @@ function formula(model: Line): string {
   const term = (factor: number, name: string) => ` ${factor < 0 ? "−" : "+"} ${number(Math.abs(factor))} × ${name}`;
   const humidity = model.humidity_slope ? term(model.humidity_slope, "humidity") : "";
   return number(round(model.intercept)) + term(model.slope, "raw") + humidity;
-}
-
-function calibrateCommand(table: string, choice: Choice): string {
-  const { site_id, parameter, from, to, reference_table, reference_site } = choice;
-  const tz = from || to ? choice.tz : "";
-  const options = { site: site_id, parameter, reference: `${reference_table}:${reference_site}`, from, to, tz };
-  const words = Object.entries(options)
-    .filter(([, value]) => value !== "")
-    // A value that starts with a hyphen would be read as an option.
-    .map(([name, value]) => `--${name}${value.startsWith("-") ? "=" : " "}${shellWord(value)}`);
-  return `overlay calibrate ${shellWord(table)} ${words.join(" ")} --apply`;
-}
-
-/** Quotes a word for a POSIX shell. */
-function shellWord(text: string): string {
-  return /^[\w.:/-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`;
-}
-
-function copy(command: string) {
-  return report(async () => {
-    // Over plain HTTP, browsers provide the clipboard only on loopback addresses.
-    if (!navigator.clipboard) throw new Error("The browser offers no clipboard here. Select the command and copy it.");
-    await navigator.clipboard.writeText(command);
-    return "Copied the command.";
-  });
 }

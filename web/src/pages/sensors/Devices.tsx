@@ -2,29 +2,27 @@
 
 import { Plus, Trash2 } from "lucide-preact";
 import { useState } from "preact/hooks";
-import { getJson, isOperator, postJson, request } from "../../api/http";
-import { rules } from "../../api/rules";
+import { getJson, isOperator, mayTend, postJson, request } from "../../api/http";
+import { versionOf } from "../../api/networks";
 import { runQuery } from "../../api/query";
 import { localTime } from "../../api/timeZone";
+import type { Network } from "../../api/types";
 import { useRequest } from "../../lib/hooks";
 import { useTicks } from "../../lib/refresh";
 import { identifier, literal } from "../../lib/sql";
 import { ActionDialog } from "../../ui/ActionDialog";
 import { Card, Notice, Pending, ScrollTable } from "../../ui/content";
 import { Button, Checkbox, OperatorHint, Select } from "../../ui/controls";
+import { More } from "../../ui/form";
+import { AddDevice, type Kind } from "./AddDevice";
+import { loadSites, retire } from "./sites";
 
 const REFRESH_MS = 2000;
-const FIELDS = {
-  name: "Name",
-  table: "Table",
-  position: "Position, as LAT,LON",
-  broker: "MQTT broker",
-  topic: "Topic",
-};
+const DEFAULT_TABLE = "air";
 
 /** The response of `/api/v1/devices`. Times are in Unix milliseconds. */
-type Reply = { devices: Device[]; kinds: [string, string][]; settings: string; notes: string[] };
-type Added = Reply & { name: string };
+type Reply = { devices: Device[]; kinds: Kind[]; settings: string; notes: string[] };
+type Added = Reply & { name: string; title: string };
 interface Device {
   name: string;
   kind: string;
@@ -35,26 +33,45 @@ interface Device {
   instruments: { sites: string[]; used: Record<string, string>; unused: string[] }[];
 }
 
-export function Devices() {
+export function Devices({ networks }: { networks: Network[] }) {
   const version = useTicks(REFRESH_MS);
-  const list = useRequest(isOperator.value ? "devices" : null, (signal) => getJson<Reply>("devices", signal), version);
+  const list = useRequest(mayTend.value ? "devices" : null, (signal) => getJson<Reply>("devices", signal), version);
   const [kinds, setKinds] = useState<Reply["kinds"]>();
   const [added, setAdded] = useState<Added>();
-  const [removing, setRemoving] = useState("");
-  const [assigning, setAssigning] = useState<Device>();
-  if (!isOperator.value) return <OperatorHint action="manage devices" />;
-
-  async function remove() {
-    await request("DELETE", `devices/${removing}`);
-    if (added?.name === removing) setAdded(undefined);
-    return `Removed ${removing}.`;
+  const [removing, setRemoving] = useState<Device>();
+  const [retires, setRetires] = useState(true);
+  const networkOf = (table: string) => networks.find(({ name, added }) => name === table || added.includes(table));
+  const network = networkOf(DEFAULT_TABLE);
+  const sitesRequest = useRequest(
+    network?.name ?? null,
+    (signal) => loadSites(DEFAULT_TABLE, signal),
+    network && versionOf(network),
+  );
+  const sites = sitesRequest.data ?? [];
+  function titleOf({ name, table, site }: Device): string {
+    return (networkOf(table) === network && sites.find(({ site_id }) => site_id === site)?.site_name) || name;
   }
+  const [assigning, setAssigning] = useState<Device>();
+  if (!mayTend.value) return <OperatorHint action="manage devices" />;
+
+  const hasSite = removing?.site && networkOf(removing.table);
+  async function remove(device: Device) {
+    if (hasSite && retires) await retire(device.table, device.site!);
+    await request("DELETE", `devices/${device.name}`);
+    if (added?.name === device.name) setAdded(undefined);
+    return `Removed ${titleOf(device)}.`;
+  }
+  async function addDevice(name: string, title: string, device: object) {
+    const reply = await postJson<Reply>(`devices/${encodeURIComponent(name)}`, { body: JSON.stringify(device) });
+    setAdded({ ...reply, name, title });
+  }
+  // Without the sites, a new device could get the ID of an old site by accident.
+  const isLoading = !list.data || (network && !sitesRequest.data && !sitesRequest.error);
   const add = (
-    <Button icon={Plus} kind="primary" disabled={!list.data} onClick={() => setKinds(list.data?.kinds)}>
+    <Button icon={Plus} kind="primary" disabled={isLoading} onClick={() => setKinds(list.data?.kinds)}>
       Add a device
     </Button>
   );
-  const dialog = { title: `Remove ${removing}`, action: "Remove", onSubmit: remove, onClose: () => setRemoving("") };
   return (
     <>
       {added && <Setup added={added} device={list.data?.devices.find(({ name }) => name === added.name)} />}
@@ -66,67 +83,68 @@ export function Devices() {
         >
           {list.data?.devices.map(({ name, kind, table, site, last_write, last_refusal, instruments }, index, all) => (
             <tr key={name}>
-              <td>{name}</td>
+              <td>{titleOf(all[index]!)}</td>
               <td>{kind}</td>
               <td>{table}</td>
               <td>{site ?? "(gateway)"}</td>
               <td>{last_write ? localTime(last_write.time_ms) : "None"}</td>
               <td>{last_refusal && `${localTime(last_refusal.time_ms)} ${last_refusal.message}`}</td>
               <td>
-                <Button kind="quiet" onClick={() => setAssigning(all[index])}>
-                  {new Set(instruments.flatMap(({ used }) => Object.keys(used))).size} used,{" "}
-                  {new Set(instruments.flatMap(({ unused }) => unused)).size} unused
-                </Button>
+                {isOperator.value ? (
+                  <Button kind="quiet" onClick={() => setAssigning(all[index])}>
+                    {countKeys(instruments)}
+                  </Button>
+                ) : (
+                  countKeys(instruments)
+                )}
               </td>
               <td>
-                <Button icon={Trash2} label={`Remove ${name}`} kind="quiet" onClick={() => setRemoving(name)} />
+                <Button
+                  icon={Trash2}
+                  label={`Remove ${titleOf(all[index]!)}`}
+                  kind="quiet"
+                  onClick={() => setRemoving(all[index])}
+                />
               </td>
             </tr>
           ))}
         </ScrollTable>
       </Card>
-      {kinds && <AddDialog kinds={kinds} onAdd={setAdded} onClose={() => setKinds(undefined)} />}
+      {kinds && (
+        <AddDevice
+          {...{ kinds, sites }}
+          names={list.data?.devices.map(({ name }) => name) ?? []}
+          onAdd={addDevice}
+          onClose={() => setKinds(undefined)}
+        />
+      )}
       {assigning && <KeysDialog device={assigning} onClose={() => setAssigning(undefined)} />}
       {removing && (
-        <ActionDialog kind="danger" {...dialog}>
-          Its token is revoked, and its readings stay.
+        <ActionDialog
+          title={`Remove ${titleOf(removing)}`}
+          action="Remove"
+          kind="danger"
+          onSubmit={() => remove(removing)}
+          onClose={() => setRemoving(undefined)}
+        >
+          <p>It can send no more readings. Those that it has sent stay.</p>
+          {hasSite && (
+            <Checkbox
+              label="Also retire its site, so that it is not reported as silent"
+              checked={retires}
+              onChange={setRetires}
+            />
+          )}
         </ActionDialog>
       )}
     </>
   );
 }
 
-type AddProps = { kinds: Reply["kinds"]; onAdd: (it: Added) => void; onClose: () => void };
-
-function AddDialog({ kinds, onAdd, onClose }: AddProps) {
-  const [texts, setTexts] = useState<Record<string, string | undefined>>({ kind: kinds[0]![0] });
-  const [gateway, setGateway] = useState(false);
-  const set = (field: string, text: string) => setTexts((texts) => ({ ...texts, [field]: text.trim() || undefined }));
-  async function add() {
-    const { name = "", ...device } = texts;
-    const body = JSON.stringify({ ...device, gateway });
-    onAdd({ ...(await postJson<Reply>(`devices/${encodeURIComponent(name)}`, { body })), name });
-    return `Added ${name}.`;
-  }
-  const statuses = [
-    ["", "Default"] as const,
-    ...rules.statuses.filter((it) => it.is_in_service).map(({ name }) => name),
-  ];
-  return (
-    <ActionDialog title="Add a device" action="Add" kind="primary" onSubmit={add} onClose={onClose}>
-      <div class="fields">
-        <Select label="Kind" value={texts.kind!} options={kinds} onChange={(kind) => set("kind", kind)} />
-        <Select label="Status" value={texts.status ?? ""} options={statuses} onChange={(it) => set("status", it)} />
-      </div>
-      {Object.entries(FIELDS).map(([field, label]) => (
-        <label class="field" key={field}>
-          <span>{field === "name" ? label : `${label} (optional)`}</span>
-          <input required={field === "name"} onInput={(event) => set(field, event.currentTarget.value)} />
-        </label>
-      ))}
-      <Checkbox label="A gateway, whose messages name many sites" checked={gateway} onChange={setGateway} />
-    </ActionDialog>
-  );
+function countKeys(instruments: Device["instruments"]): string {
+  const used = new Set(instruments.flatMap(({ used }) => Object.keys(used)));
+  const unused = new Set(instruments.flatMap(({ unused }) => unused));
+  return `${used.size} used, ${unused.size} unused`;
 }
 
 function KeysDialog({ device, onClose }: { device: Device; onClose: () => void }) {
@@ -172,9 +190,12 @@ function Setup({ added, device }: { added: Added; device?: Device }) {
   const refusal = (device?.last_refusal?.time_ms ?? 0) > writtenAt && device?.last_refusal?.message;
   const progress = writtenAt ? `Received a reading: ${reading.data ?? "…"}` : "Waiting for the first reading…";
   return (
-    <Card title={`Settings for ${added.name}`} note="The token cannot be shown again">
+    <Card title={`Settings for ${added.title}`} note="The token cannot be shown again">
       <div class="body">
-        <pre>{[added.settings, ...added.notes].join("\n\n")}</pre>
+        <pre>{added.settings}</pre>
+        <More label="Technical notes, if no reading arrives">
+          <pre>{added.notes.join("\n\n")}</pre>
+        </More>
         <Notice tone={refusal ? "bad" : writtenAt ? "good" : "idle"}>
           {refusal ? `Refused: ${refusal}` : progress}
         </Notice>

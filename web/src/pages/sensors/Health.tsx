@@ -1,7 +1,8 @@
-// Lists the sensors to distrust, from `TABLE_health`.
+// Lists the sensors to distrust, from `TABLE_health`, with their remedies.
 
 import { BellPlus, CircleCheck } from "lucide-preact";
-import { mayWrite } from "../../api/http";
+import { useState } from "preact/hooks";
+import { mayAnnotate } from "../../api/http";
 import { select } from "../../api/select";
 import { localTime } from "../../api/timeZone";
 import { capitalize, count } from "../../lib/format";
@@ -9,6 +10,9 @@ import { useRefreshed, useTicks } from "../../lib/refresh";
 import { href } from "../../lib/router";
 import { identifier } from "../../lib/sql";
 import { Badge, Card, Empty, Failure, Pending, Scroll } from "../../ui/content";
+import { loadFlags } from "../air/flags";
+import { Remedies, type Problem } from "./Remedies";
+import { describeRepairs } from "./RepairDialog";
 import { mapLink, siteLabel } from "./sites";
 
 const PROBLEMS_MAX = 2000;
@@ -16,10 +20,13 @@ const PROBLEMS_MAX = 2000;
 const REFRESH_MS = 300_000;
 
 export function Health({ table }: { table: string }) {
-  const request = useRefreshed(table, (signal) => loadProblems(table, signal), useTicks(REFRESH_MS));
+  const [changes, setChanges] = useState(0);
+  const version = useTicks(REFRESH_MS) + changes;
+  const request = useRefreshed(table, (signal) => loadProblems(table, signal), version);
+  const flags = useRefreshed(table, (signal) => loadFlags(table, "", signal), version).data ?? [];
   const problems = request.data;
   const sensors = count(new Set(problems?.map(({ site_id }) => site_id)).size, "sensor");
-  const addAlert = mayWrite.value && (
+  const addAlert = mayAnnotate.value && (
     <a class="button" href={href("alerts", { add: "health", table })}>
       <BellPlus />
       Add an alert
@@ -44,8 +51,8 @@ export function Health({ table }: { table: string }) {
       ) : (
         <Scroll label="List of problems">
           <ul class="list problems">
-            {problems.map((problem, index) => (
-              <li key={index}>
+            {problems.map((problem) => (
+              <li key={[problem.site_id, problem.parameter, problem.problem].join()}>
                 <a href={mapLink(table, problem.site_id, problem.parameter)} title="Show on the map">
                   <span class="row">
                     <strong>{siteLabel(problem)}</strong>
@@ -61,7 +68,9 @@ export function Health({ table }: { table: string }) {
                       .filter(Boolean)
                       .join(" · ")}
                   </span>
+                  <LastRepair text={describeRepairs(flags, problem.site_id)[0]} />
                 </a>
+                {mayAnnotate.value && <Remedies {...{ table, problem }} onChange={() => setChanges(changes + 1)} />}
               </li>
             ))}
           </ul>
@@ -71,9 +80,14 @@ export function Health({ table }: { table: string }) {
   );
 }
 
-function loadProblems(table: string, signal: AbortSignal) {
-  const sql = `SELECT site_id, site_name, parameter, problem, reason, to_unixtime(since_utc), removes_values
-    FROM ${identifier(`${table}_health`)}
+function LastRepair({ text }: { text?: string }) {
+  return text ? <span class="note">{text}</span> : null;
+}
+
+function loadProblems(table: string, signal: AbortSignal): Promise<Problem[]> {
+  const sql = `SELECT site_id, site_name, parameter, problem, reason, to_unixtime(since_utc), removes_values, status
+    FROM ${identifier(`${table}_health`)} LEFT JOIN
+      (SELECT site_id::text AS id, site_status AS status FROM ${identifier(`${table}_site_details`)}) AS sites ON id = site_id
     ORDER BY removes_values DESC, since_utc DESC NULLS LAST, site_id, problem, parameter LIMIT ${PROBLEMS_MAX}`;
   return select(sql, "UTC", signal, (row) => ({
     site_id: row.text(0),
@@ -83,5 +97,6 @@ function loadProblems(table: string, signal: AbortSignal) {
     reason: row.text(4),
     since_ms: row.number(5) * 1000,
     removesValues: row.text(6) === "true",
+    isPrivate: row.text(7) === "private",
   }));
 }

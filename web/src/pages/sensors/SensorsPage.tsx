@@ -50,7 +50,7 @@ function Tabs({ tables }: { tables: TableDescription[] }) {
             options={TABS}
             onChange={(tab) => setParams({ table: network?.name, tab })}
           />
-          {network && tab !== "devices" && (
+          {network && networks.length > 1 && tab !== "devices" && (
             <Select
               label="Table"
               value={network.name}
@@ -61,13 +61,13 @@ function Tabs({ tables }: { tables: TableDescription[] }) {
           <TimeZoneSelect />
         </div>
       </section>
-      {tab === "devices" && <Devices />}
+      {tab === "devices" && <Devices networks={networks} />}
       {tab !== "devices" && !network && (
         <div class="card grow">
           <Empty icon={RadioTower} title="No table has air-quality views">
             <p>
-              Add a device under Devices, <a href={href("tables")}>import a file of readings</a>, or name the columns of
-              a table with <code>overlay table declare</code>.
+              <a href={href("sensors", { tab: "devices" })}>Add a device</a>, or{" "}
+              <a href={href("tables")}>import and declare a file of readings</a>.
             </p>
           </Empty>
         </div>

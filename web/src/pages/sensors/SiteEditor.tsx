@@ -2,13 +2,14 @@
 
 import { useState } from "preact/hooks";
 import { change } from "../../api/networks";
-import { rules, type SiteStatus } from "../../api/rules";
+import { rules } from "../../api/rules";
 import { timeZone } from "../../api/timeZone";
-import { capitalize } from "../../lib/format";
 import { fromWallClock } from "../../lib/time";
 import { ActionDialog } from "../../ui/ActionDialog";
 import { Segmented, Select } from "../../ui/controls";
-import { siteLabel, type Site } from "./sites";
+import { Input } from "../../ui/form";
+import { PositionField } from "./PositionField";
+import { siteLabel, statusOption, type Site } from "./sites";
 
 /** An absent field keeps its value. */
 interface Edit {
@@ -26,7 +27,13 @@ const KINDS = [
 
 type Texts = Record<"name" | "latitude" | "longitude" | "status" | "from", string>;
 
-export function SiteEditor(props: { table: string; site: Site; onSave: () => void; onClose: () => void }) {
+export function SiteEditor(props: {
+  table: string;
+  site: Site;
+  sites: Site[];
+  onSave: () => void;
+  onClose: () => void;
+}) {
   const { table, site } = props;
   const [kind, setKind] = useState<"correction" | "move">("correction");
   const [texts, setTexts] = useState<Texts>({
@@ -48,14 +55,8 @@ export function SiteEditor(props: { table: string; site: Site; onSave: () => voi
     return `Saved ${siteLabel({ ...site, site_name: edit.name ?? site.site_name })}.`;
   }
   const input = (field: keyof Texts, label: string, attributes: object) => (
-    <label class="field">
-      <span>{label}</span>
-      <input value={texts[field]} onInput={(event) => set(field, event.currentTarget.value)} {...attributes} />
-    </label>
+    <Input label={label} value={texts[field]} onChange={(text) => set(field, text)} {...attributes} />
   );
-  // An edit can replace a name or a position, but cannot remove it.
-  const needsPosition = site.latitude !== null || texts.latitude !== "" || texts.longitude !== "";
-  const degrees = (max: number) => ({ type: "number", step: "any", min: -max, max, required: needsPosition });
   return (
     <ActionDialog
       title={`Edit ${siteLabel(site)}`}
@@ -65,10 +66,13 @@ export function SiteEditor(props: { table: string; site: Site; onSave: () => voi
       onClose={props.onClose}
     >
       {input("name", "Name", { required: Boolean(site.site_name) })}
-      <div class="fields">
-        {input("latitude", "Latitude, ° north", degrees(90))}
-        {input("longitude", "Longitude, ° east", degrees(180))}
-      </div>
+      {/* An edit can replace a position, but cannot remove it. */}
+      <PositionField
+        value={texts}
+        sites={props.sites}
+        isRequired={site.latitude !== null}
+        onChange={(position) => setTexts((texts) => ({ ...texts, ...position }))}
+      />
       <Select
         label="Status"
         value={texts.status}
@@ -91,12 +95,6 @@ export function SiteEditor(props: { table: string; site: Site; onSave: () => voi
       </p>
     </ActionDialog>
   );
-}
-
-function statusOption({ name, is_public, is_ambient, is_in_service }: SiteStatus) {
-  const effects = [is_public ? "published" : "not published"];
-  if (!is_ambient) effects.push(is_in_service ? "no AQI alerts" : "no alerts");
-  return [name, `${capitalize(name)}: ${effects.join(", ")}`] as const;
 }
 
 /** Returns only the fields that differ, so that the others still follow the readings or the table of sites. */

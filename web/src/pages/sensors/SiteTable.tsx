@@ -1,13 +1,14 @@
 // Lists and searches the sites of a table, and opens the editor.
 
-import { Pencil, Search } from "lucide-preact";
+import { Pencil, Search, Wrench } from "lucide-preact";
 import { useState } from "preact/hooks";
-import { mayWrite } from "../../api/http";
+import { mayAnnotate } from "../../api/http";
 import { localTime } from "../../api/timeZone";
 import { capitalize, count } from "../../lib/format";
 import { useRequest } from "../../lib/hooks";
 import { Badge, Card, Empty, Pending, ScrollTable } from "../../ui/content";
 import { Button, OperatorHint } from "../../ui/controls";
+import { RepairDialog } from "./RepairDialog";
 import { SiteEditor } from "./SiteEditor";
 import { loadSites, mapLink, siteLabel, type Site } from "./sites";
 
@@ -20,10 +21,11 @@ export function SiteTable({ table }: { table: string }) {
   const request = useRequest(table, (signal) => loadSites(table, signal), edits);
   const [search, setSearch] = useState("");
   const [editing, setEditing] = useState<Site>();
+  const [repaired, setRepaired] = useState<Site>();
 
   const wanted = search.trim().toLowerCase();
   const matches = request.data?.filter((site) =>
-    `${siteLabel(site)} ${site.site_status}`.toLowerCase().includes(wanted),
+    `${siteLabel(site)} ${site.site_id} ${site.site_status}`.toLowerCase().includes(wanted),
   );
   const shown = matches && matches.length > LISTED_MAX ? `first ${LISTED_MAX} of ` : "";
   const input = (
@@ -42,16 +44,22 @@ export function SiteTable({ table }: { table: string }) {
       ) : matches.length === 0 ? (
         <Empty icon={Search} title={wanted ? "No site matches" : "The table has no sites yet"} />
       ) : (
-        <ScrollTable label="List of sites" names={mayWrite.value ? ["Edit", ...HEADINGS] : HEADINGS}>
+        <ScrollTable label="List of sites" names={mayAnnotate.value ? ["Edit", ...HEADINGS] : HEADINGS}>
           {matches.slice(0, LISTED_MAX).map((site) => (
             <tr key={site.site_id}>
-              {mayWrite.value && (
+              {mayAnnotate.value && (
                 <td class="edit">
                   <Button
                     icon={Pencil}
                     kind="quiet"
                     label={`Edit ${siteLabel(site)}`}
                     onClick={() => setEditing(site)}
+                  />
+                  <Button
+                    icon={Wrench}
+                    kind="quiet"
+                    label={`Note a repair of ${siteLabel(site)}`}
+                    onClick={() => setRepaired(site)}
                   />
                 </td>
               )}
@@ -68,15 +76,17 @@ export function SiteTable({ table }: { table: string }) {
           ))}
         </ScrollTable>
       )}
-      {!mayWrite.value && (
+      {!mayAnnotate.value && (
         <footer>
           <OperatorHint action="edit sites" />
         </footer>
       )}
+      {repaired && <RepairDialog table={table} site={repaired} onClose={() => setRepaired(undefined)} />}
       {editing && (
         <SiteEditor
           table={table}
           site={editing}
+          sites={request.data ?? []}
           onSave={() => setEdits(edits + 1)}
           onClose={() => setEditing(undefined)}
         />

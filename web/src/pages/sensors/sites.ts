@@ -1,6 +1,9 @@
-// Loads and labels the sites of a network. See docs/analyse/sites.md.
+// Loads, labels and retires the sites of a network. See docs/analyse/sites.md.
 
-import { read } from "../../api/networks";
+import { change, read } from "../../api/networks";
+import type { SiteStatus } from "../../api/rules";
+import { capitalize } from "../../lib/format";
+import { identifierFor } from "../../lib/names";
 import { href } from "../../lib/router";
 
 /** The present state of a site. Times are in RFC 3339. */
@@ -23,12 +26,25 @@ export async function loadSites(table: string, signal: AbortSignal): Promise<Sit
   return sites.sort((a, b) => compare(a.site_name || a.site_id, b.site_name || b.site_id));
 }
 
-/** Returns the name of a site, followed by its ID if that differs. */
+/** Returns the name of a site, followed by its ID unless that is derived from the name. */
 export function siteLabel({ site_id: id, site_name: name }: Pick<Site, "site_id" | "site_name">): string {
-  return name && name !== id ? `${name} (${id})` : id;
+  if (!name) return id;
+  return name === id || identifierFor(name, "sensor", []) === id ? name : `${name} (${id})`;
 }
 
 /** Returns the address of a site on the Air page. */
 export function mapLink(table: string, id: string, parameter?: string): string {
   return href("air", { table, site: id, show: parameter || undefined });
+}
+
+export function statusOption({ name, is_public, is_ambient, is_in_service }: SiteStatus) {
+  const effects = [is_public ? "published" : "not published"];
+  if (!is_ambient) effects.push(is_in_service ? "no AQI alerts" : "no alerts");
+  return [name, `${capitalize(name)}: ${effects.join(", ")}`] as const;
+}
+
+/** Retires a site from now on, so that its past stays in the reports. */
+export function retire(table: string, site_id: string) {
+  // The browser's clock may be ahead of the node's.
+  return change("edit-site", table, { site_id, status: "retired", from: "now" });
 }

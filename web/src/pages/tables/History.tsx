@@ -65,7 +65,7 @@ export function History({ table, version, onChange }: { table: string; version?:
                 ))}
                 <td class="numeric">
                   {change.undone_by === null ? (
-                    <Button icon={Undo2} disabled={!mayWrite.value} onClick={() => setTarget(change)}>
+                    <Button icon={Undo2} isAllowed={mayWrite.value} onClick={() => setTarget(change)}>
                       Undo
                     </Button>
                   ) : (

@@ -62,7 +62,7 @@ export function TablePanel({ name, schema, hasViews, latestChange, onChange }: T
     <>
       <NextStep table={schema} hasViews={hasViews} onChange={onChange} />
       {isStored && (
-        <Button icon={Trash2} kind="danger" disabled={!mayWrite.value} onClick={() => setRemoving(true)}>
+        <Button icon={Trash2} kind="danger" isAllowed={mayWrite.value} onClick={() => setRemoving(true)}>
           Remove
         </Button>
       )}

@@ -156,7 +156,7 @@ function DropZone({ onChange }: { onChange: () => void }) {
     <section class={`drop-zone ${isOver ? "over" : ""}`} aria-label="Import">
       <Empty icon={Upload} title="Drop a file to import it">
         CSV, JSON, Excel, Parquet or Arrow
-        <Button disabled={!mayWrite.value} onClick={() => input.current!.click()}>
+        <Button isAllowed={mayWrite.value} onClick={() => input.current!.click()}>
           Choose a file
         </Button>
       </Empty>

@@ -1,6 +1,6 @@
 // Shows why devices are silent: the recent refusals on all nodes, and the last write of each token.
 
-import { getJson, isOperator } from "../../api/http";
+import { getJson, mayTend } from "../../api/http";
 import { localTime } from "../../api/timeZone";
 import { count, number } from "../../lib/format";
 import { useRequest } from "../../lib/hooks";
@@ -30,11 +30,7 @@ interface Report {
 
 export function WritesPage() {
   const version = useTicks(REFRESH_MS);
-  const request = useRequest(
-    isOperator.value ? "writes" : null,
-    (signal) => getJson<Report>("writes", signal),
-    version,
-  );
+  const request = useRequest(mayTend.value ? "writes" : null, (signal) => getJson<Report>("writes", signal), version);
   const report = request.data;
   return (
     <div class="page writes">
@@ -45,7 +41,7 @@ export function WritesPage() {
           </Notice>
         )}
         <Card title="Refused writes" class="grow" note="Since the nodes started">
-          {!isOperator.value ? (
+          {!mayTend.value ? (
             <div class="body">
               <OperatorHint action="see refused writes" />
             </div>

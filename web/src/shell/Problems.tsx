@@ -1,0 +1,30 @@
+// Shows the current problems of the node above every page, each with its remedy.
+
+import { hasSnapshot, streamError } from "../api/cluster";
+import { getJson, isRestricted } from "../api/http";
+import type { Problem } from "../api/notifications";
+import { useRefreshed, useTicks } from "../lib/refresh";
+import { href, route } from "../lib/router";
+import { Notice } from "../ui/content";
+import { withCode } from "../ui/toast";
+
+const REFRESH_MS = 15_000;
+const URGENT_KINDS = ["storage", "backup"];
+
+/** Only the page Settings lists all. The others show the most urgent one. */
+export function Problems() {
+  const key = hasSnapshot.value && !streamError.value && !isRestricted.value ? "problems" : null;
+  const ticks = useTicks(REFRESH_MS);
+  const { data: problems = [] } = useRefreshed(key, (signal) => getJson<Problem[]>("problems", signal), ticks);
+  const shown = route.value.page === "settings" ? problems : problems.slice(0, 1);
+  return (
+    <>
+      {shown.map(({ kind, subject, message, remedy }) => (
+        <Notice key={`${kind} ${subject}`} tone={URGENT_KINDS.includes(kind) ? "bad" : "warn"}>
+          <strong>{withCode(message)}</strong> {withCode(remedy)}{" "}
+          {problems.length > shown.length && <a href={href("settings")}>Show all {problems.length} problems</a>}
+        </Notice>
+      ))}
+    </>
+  );
+}

@@ -1,0 +1,246 @@
+// Two volunteers do the routine jobs after `overlay init`: the owner at a desk, and a caretaker on a phone.
+// If OVERLAY_SCREENSHOTS names a directory, it gets a picture of each step.
+
+import type { Page } from "@playwright/test";
+import { once } from "node:events";
+import { createServer } from "node:http";
+import type { AddressInfo } from "node:net";
+import { join } from "node:path";
+import { text } from "node:stream/consumers";
+import type { Network } from "../src/public/api";
+import { Cluster } from "./cluster";
+import { button, download, expect, region, select, seriousViolations, test, watchForErrors } from "./fixtures";
+
+const PHONE = { viewport: { width: 375, height: 740 }, isMobile: true, hasTouch: true };
+const NOT_SIGNED_IN = /status of 401/;
+const PORCH = { latitude: 38.555, longitude: -121.745 };
+
+// The browser does not know the node's certificate authority.
+test.use({ ignoreHTTPSErrors: true });
+
+test("two volunteers run a network without a terminal", ({ page: owner, browser, allowedErrors }) =>
+  Cluster.runInitialized(async (cluster) => {
+    test.slow();
+    allowedErrors.push(NOT_SIGNED_IN);
+    const messages: string[] = [];
+    const chat = createServer(async (request, response) => {
+      messages.push(JSON.parse(await text(request)).text);
+      response.end();
+    });
+    await once(chat.listen(0, "127.0.0.1").unref(), "listening");
+    const webhook = `http://127.0.0.1:${(chat.address() as AddressInfo).port}/secret`;
+    const phone = await browser.newContext({ ...PHONE, geolocation: PORCH, permissions: ["geolocation"] });
+    const errors = await watchForErrors(phone);
+    const caretaker = await phone.newPage();
+
+    await accept(owner, cluster.invitation, "Operator");
+    await connectSensors(owner, cluster);
+    await setUpNode(owner, webhook, join(cluster.directory, "stick"));
+    await accept(caretaker, await invite(owner), "Caretaker");
+    await publish(owner, caretaker, cluster.url);
+    await remedyFaults(caretaker, cluster);
+    await placeSensor(caretaker);
+    await editAlerts(caretaker, webhook, messages);
+    await calibrate(caretaker, cluster);
+    await getReport(caretaker);
+
+    await go(owner, "Settings");
+    await button(owner, "Remove María López").click();
+    expect(errors.filter((error) => !NOT_SIGNED_IN.test(error))).toEqual([]);
+    await submit(owner, "Remove");
+    await expect(caretaker.getByRole("banner")).toContainText("Not signed in");
+    await phone.close();
+    await owner.close();
+  }));
+
+async function accept(page: Page, link: string, role: string) {
+  await page.goto(link);
+  await expect(button(page, "Accept invitation")).toBeVisible();
+  await inspect(page, "invitation");
+  await button(page, "Accept invitation").click();
+  await expect(page.getByRole("banner")).toContainText(role);
+}
+
+/** In the simulation, the second sensor has a failed channel, and the third falls silent. */
+async function connectSensors(page: Page, cluster: Cluster) {
+  await go(page, "Sensors", "Devices");
+  let settings = "";
+  for (const name of ["Elm Street", "St Mary's School", "Müller's farm"]) {
+    await button(page, "Add a device").click();
+    await select(page, "Kind").selectOption("PurpleAir");
+    await page.getByLabel("Name", { exact: true }).fill(name);
+    await expect(page.getByRole("dialog")).not.toContainText(/broker|Latitude/);
+    await submit(page, "Add");
+    settings += `${await region(page, `Settings for ${name}`).locator("pre").first().innerText()}\n`;
+  }
+  await cluster.simulateDevices(settings);
+  await expect(page.getByText("Received a reading")).toBeVisible();
+  await expect(button(page, "Remove Elm Street")).toBeVisible();
+  await inspect(page, "devices");
+}
+
+async function setUpNode(page: Page, webhook: string, folder: string) {
+  await go(page, "Settings");
+  await button(page, "Change notifications").click();
+  await page.getByLabel("Mail server").fill("localhost");
+  await page.getByLabel("Sender's address").fill("air@example.org");
+  await page.getByLabel("Webhook").fill(webhook);
+  await inspect(page, "notifications");
+  await submit(page, "Save");
+  await button(page, "Send a test message").click();
+  await expect(page.getByText("Sent the test message")).toBeVisible();
+  await page.getByLabel("Folder").fill(folder);
+  await button(page, "Schedule backups").click();
+  await expect(region(page, "Backups")).toContainText("The last backup succeeded");
+}
+
+async function invite(page: Page): Promise<string> {
+  await button(page, "Invite a person").click();
+  await page.getByRole("dialog").getByLabel("Name").fill("María López");
+  await submit(page, "Create link");
+  await inspect(page, "settings");
+  return page.getByLabel("Invitation link").inputValue();
+}
+
+async function publish(owner: Page, caretaker: Page, url: string) {
+  const visit = () => owner.request.get(`${url}/api/v1/public/air`);
+  await go(owner, "Publish");
+  await owner.getByLabel("Title").fill("Air in our town");
+  await owner.getByLabel("Show the names").check();
+  await expect(owner.frameLocator("iframe").locator("main")).toContainText(/Air in our town.*Elm Street/s);
+  expect((await visit()).status()).toBe(404);
+  await button(owner, "Publish").click();
+  await expect(button(owner, "Unpublish")).toBeVisible();
+  await inspect(owner, "page");
+  expect(await seriousViolations(owner)).toEqual([]);
+  const before: Network = await (await visit()).json();
+
+  await go(caretaker, "Publish");
+  await caretaker.getByLabel("Text, such as").fill("Volunteers run these sensors.");
+  await caretaker.getByText("Public names of single sites").click();
+  await caretaker.getByLabel("Name for visitors").fill("Old town");
+  await expect(caretaker.frameLocator("iframe").locator("main")).toContainText(/Volunteers run.*Old town/s);
+  await inspect(caretaker, "page");
+  await button(caretaker, "Save").click();
+  await expect(caretaker.getByText("Saved the public page")).toBeVisible();
+  const after: Network = await (await visit()).json();
+  expect(after).toMatchObject({ title: "Air in our town", text: "Volunteers run these sensors." });
+  const { id } = before.sites.find(({ name }) => name === "Elm Street")!;
+  expect(after.sites.find((site) => site.id === id)?.name).toBe("Old town");
+}
+
+async function remedyFaults(page: Page, cluster: Cluster) {
+  await go(page, "Sensors");
+  const problems = region(page, "Sensors to distrust").getByRole("listitem");
+  await expect(problems).toHaveCount(2);
+  await inspect(page, "health");
+  await button(problems.filter({ hasText: "St Mary's School" }), "Use channel A").click();
+  await inspect(page, "channel");
+  await submit(page, "Use channel A");
+  await button(problems.filter({ hasText: "Müller's farm" }), "Retire").click();
+  await submit(page, "Retire");
+  await expect(page.getByText("No problem was found")).toBeVisible();
+
+  await button(page, "Sites").click();
+  await button(page, /^Note a repair of St Mary's/).click();
+  await page.getByLabel("What was done").fill("Removed a spider");
+  await expect(page.getByLabel("Stop excluding readings")).toBeChecked();
+  await inspect(page, "repair");
+  await submit(page, "Save");
+  const ended = await cluster.overlay("sql", "SELECT channel, reason FROM air_flags WHERE to_utc <= now() ORDER BY 1");
+  expect(ended).toMatch(/pm10_b.*pm25_atm_b.*Removed a spider/s);
+}
+
+async function placeSensor(page: Page) {
+  await button(page, "Devices").click();
+  await button(page, "Add a device").click();
+  await select(page, "Kind").selectOption("AirGradient");
+  await page.getByLabel("Name", { exact: true }).fill("elm street");
+  await button(page, "Add").click();
+  await expect(page.getByRole("dialog").getByRole("alert")).toContainText("has a device already");
+  await page.getByLabel("Name", { exact: true }).fill("12 Oak Lane");
+  await button(page, "Use my location").click();
+  const latitude = page.getByLabel("Latitude");
+  await expect(latitude).toHaveValue("38.55500");
+  await page.getByRole("group", { name: "Map controls" }).tap({ position: { x: 120, y: 50 } });
+  await expect(latitude).not.toHaveValue("38.55500");
+  const north = Number(await latitude.inputValue());
+  expect(north).toBeCloseTo(PORCH.latitude, 0);
+  await inspect(page, "pin");
+  await submit(page, "Add");
+  await inspect(page, "devices");
+  await button(page, "Sites").click();
+  await expect(page.getByRole("row", { name: "12 Oak Lane" })).toContainText(`${north}°`);
+  await inspect(page, "sites");
+}
+
+async function editAlerts(page: Page, webhook: string, messages: string[]) {
+  await go(page, "Alerts");
+  for (const [name, condition, destination] of [
+    ["Smoke warning", "The AQI is high", webhook],
+    ["Stuck sensors", "A value is stuck", "maria@example.org"],
+  ] as const) {
+    await button(page, "Add an alert").click();
+    await page.getByLabel("Name").fill(name);
+    await select(page, "Fire when").selectOption(condition);
+    await page.getByLabel("Send to").fill(destination);
+    await submit(page, "Add");
+  }
+  await expect(region(page, "Alert Stuck sensors")).toContainText("@example.org");
+  await button(page, "Edit Smoke warning").click();
+  await expect(page.getByLabel("Lowest index")).toHaveValue("151");
+  await page.getByLabel("Lowest index").fill("101");
+  await inspect(page, "alert");
+  await submit(page, "Save");
+  const alert = region(page, "Alert Smoke warning");
+  await expect(alert).toContainText(/101 or more.*Elm Street/s);
+  await inspect(page, "alerts");
+  // The form never saw the webhook, and must have kept it.
+  await button(alert, "Send a test").click();
+  await expect.poll(() => messages).toContainEqual(expect.stringMatching(/Smoke warning.*101/));
+}
+
+async function calibrate(page: Page, cluster: Cluster) {
+  // This stands for the feed of an agency, whose monitor stood beside the sensor before the smoke.
+  const hours = `SELECT time, 'Town hall' AS site, latitude, longitude, 1 + 0.4 * pm25_atm_a AS pm25
+    FROM air WHERE sensor = 'elm_street' AND time < now() - INTERVAL '42 hours'`;
+  await cluster.importCsv("agency", [(await cluster.overlay("sql", "-q", "--format", "csv", hours)).trim()]);
+  const columns = "--site site --value pm25 --latitude latitude --longitude longitude --interval 1h --checked";
+  await cluster.overlay("table", "declare", "agency", ...columns.split(" "));
+
+  await go(page, "Sensors", "Calibration");
+  await button(page, "Test and apply").click();
+  await expect(page.getByRole("dialog")).toContainText("with this calibration");
+  await inspect(page, "calibration");
+  await submit(page, "Apply");
+  await expect(region(page, "Stored calibrations")).toContainText("agency:Town hall");
+}
+
+async function getReport(page: Page) {
+  await go(page, "Publish", "Report");
+  await page.getByLabel("Title").fill("Report for the council");
+  await page.getByLabel("Show the names").check();
+  const report = (await download(page, "Download the report")).toString();
+  for (const part of ["Report for the council", "Elm Street", "<script>"])
+    expect(report.includes(part), part).toBe(true);
+  await inspect(page, "report");
+}
+
+async function go(page: Page, name: string, tab?: string) {
+  await page.getByRole("navigation").getByRole("link", { name }).click();
+  if (tab) await button(page, tab).click();
+}
+
+async function submit(page: Page, action: string) {
+  await button(page.getByRole("dialog"), action).click();
+  await expect(page.getByRole("dialog")).toHaveText([]);
+}
+
+/** Checks that a step fits the screen and shows no command, and takes its picture. */
+async function inspect(page: Page, step: string) {
+  const { width } = page.viewportSize()!;
+  const directory = process.env.OVERLAY_SCREENSHOTS;
+  if (directory) await page.screenshot({ path: join(directory, `${width}-${step}.png`) });
+  expect.soft(await page.evaluate(() => document.documentElement.scrollWidth), step).toBe(width);
+  expect.soft((await page.getByRole("main").innerText()).match(/.*(\boverlay | --)[a-z].*/g), step).toBeNull();
+}
