@@ -32,7 +32,7 @@ pub enum AlertCommand {
     },
     /// Send a test message, with the rows that fire now, to an alert's webhook or e-mail addresses
     ///
-    /// The Leader sends it once. The exit code is 1 unless the receiver accepts it. It needs the role admin.
+    /// The Leader sends it once. The exit code is 1 unless the receiver accepts it. It needs the role caretaker or admin.
     Test { name: String },
     /// Remove an alert, without sending a message
     Remove { name: String },
@@ -73,7 +73,7 @@ pub struct AddArgs {
     /// Report no data if a table has no row from this period; 0s turns the check off [default: 1h]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     stale_after: Option<u32>,
-    /// Post one message to this address when instances start or end; needs the role admin
+    /// Post one message to this address when instances start or end; needs the role caretaker or admin
     #[arg(long, value_name = "URL")]
     webhook: Option<String>,
     /// Mail that message to these addresses, separated by commas; `overlay notify set` names the mail server

@@ -299,7 +299,7 @@ pub enum NetworkCommand {
     Flag(table::flag::FlagArgs),
     /// Serve a public map of a table's current air quality
     ///
-    /// Visitors need no token, and see only the pollutants of this table. It needs the role admin.
+    /// Visitors need no token, and see only the pollutants of this table. It needs the role caretaker or admin.
     #[command(after_help = PUBLISH_EXAMPLES)]
     Publish(publish::PublishArgs),
     /// List sites, or edit the name, position or status of one
@@ -418,8 +418,8 @@ pub enum InspectCommand {
     Queue(ListArgs),
     /// Show each token's last write, and why writes were refused
     ///
-    /// Covers line protocol and uploads over HTTP on all nodes, since they started. It needs the role admin. The format
-    /// csv lists only the refusals.
+    /// Covers line protocol and uploads over HTTP on all nodes, since they started. It needs the role caretaker or
+    /// admin. The format csv lists only the refusals.
     ///
     /// Exit code 3: some nodes did not respond. The output lists them.
     Writes(ListArgs),
