@@ -168,7 +168,8 @@ class Objects(unittest.TestCase):
             (["--table", "air", "--aqi", "151", "--index", "eu"], "at most 6"),
             (["--table", "air", "--stuck", "90m"], "whole hours"),
             (["--table", "air", "--aqi", "1", "--every", "0s"], "interval"),
-            (["--table", "air", "--aqi", "1", "--webhook", "mailto:a@example.org"], "http://"),
+            (["--table", "air", "--aqi", "1", "--webhook", "ftp://example.org"], "http://"),
+            (["--table", "air", "--aqi", "1", "--webhook", "mailto:a@example.org"], "needs a mail server"),
         ]:
             self.cluster.run("alert", "add", "bad", *options, code=2, message=message)
         self.assertNotIn("bad", alerts(self.cluster))
