@@ -1,6 +1,6 @@
 // Runs six nodes with generated data, or one without data, on free ports and in a temporary directory.
 
-import { expect } from "@playwright/test";
+import { expect, type Browser } from "@playwright/test";
 import { execFile } from "node:child_process";
 import { mkdtemp, readFile, rm, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
@@ -17,6 +17,8 @@ export interface Status {
 }
 
 export class Cluster {
+  /** The browser of the current test. */
+  static browser: Browser | null = null;
   /** The origin of the Leader's console. */
   url = "";
   /** The token of an operator session. */
@@ -46,9 +48,19 @@ export class Cluster {
     try {
       await start(cluster);
       await use(cluster);
+      await cluster.closePages();
     } finally {
       await cluster.overlay("down").catch((error) => console.error(error));
       await rm(cluster.directory, { recursive: true });
+    }
+  }
+
+  /** Closes the pages of this cluster, whose periodic requests would fail once it stops. */
+  private async closePages() {
+    for (const context of Cluster.browser?.contexts() ?? []) {
+      for (const page of context.pages()) {
+        if (page.url().startsWith(`${this.url}/`)) await page.close();
+      }
     }
   }
 

@@ -18,6 +18,7 @@ export const test = base.extend<{ open: Open; allowedErrors: RegExp[] }, { clust
   allowedErrors: ({}, use) => use([]),
 
   context: async ({ context, allowedErrors }, use) => {
+    Cluster.browser = context.browser();
     const errors = await watchForErrors(context);
     await use(context);
     expect(errors.filter((error) => !allowedErrors.some((allowed) => allowed.test(error)))).toEqual([]);
