@@ -89,6 +89,13 @@ async fn concurrent_statements_spill_and_return_the_same_rows() {
     assert!(plan.contains("SortExec") && !plan.contains("RepartitionExec"), "{plan}");
 }
 
+/// The sort writes more files than the whole limit could buffer.
+#[tokio::test]
+async fn merge_leaves_memory_for_the_window_that_reads_it() {
+    let cluster = start(TestTopology::Embedded, json!({ "memory_bytes_max": "1200KiB", "threads": 2 })).await;
+    assert_eq!(cluster.query(sql(STATEMENTS[4])).await.unwrap().rows.len(), 1);
+}
+
 /// Few batches have a bitmap of nulls, so together they need less memory than their concatenation.
 #[tokio::test]
 async fn sorts_a_column_with_few_nulls() {

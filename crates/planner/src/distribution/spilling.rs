@@ -28,9 +28,14 @@ use crate::operators::plan_properties;
 /// The most files that are merged at once. A merge would otherwise take all free memory for its buffers.
 const MERGED_FILES_MAX: usize = 32;
 
-/// The bytes of the grant for each row of a batch. A merge reserves four batches per file, so rows of 128 bytes then
-/// take a quarter of the grant.
-const GRANT_BYTES_PER_BATCH_ROW: usize = 4 * MERGED_FILES_MAX * 128 * 4;
+/// The number of files below which a merge would need too many passes.
+const MERGED_FILES_MIN: usize = 4;
+
+/// The bytes that a merge reserves per file and row of a batch: four batches, with rows of an assumed 128 bytes.
+const MERGE_BYTES_PER_ROW: usize = 4 * 128;
+
+/// The bytes of the grant for each row of a batch, such that a merge takes a quarter of the grant.
+const GRANT_BYTES_PER_BATCH_ROW: usize = 4 * MERGED_FILES_MAX * MERGE_BYTES_PER_ROW;
 
 /// The batch size below which the cost per batch would dominate.
 const BATCH_ROWS_MIN: usize = 256;
@@ -43,6 +48,9 @@ pub(crate) fn session(
 ) -> Result<SessionState> {
     let config = template.config().clone();
     let batch_rows = (grant.bytes() / GRANT_BYTES_PER_BATCH_ROW).clamp(BATCH_ROWS_MIN, config.batch_size());
+    // If the batches cannot be smaller, fewer files must leave half of the grant to the operators above the merge.
+    let merged_files =
+        (grant.bytes() / 2 / (batch_rows * MERGE_BYTES_PER_ROW)).clamp(MERGED_FILES_MIN, MERGED_FILES_MAX);
     // The grant already keeps memory free for merging.
     let config = config.with_target_partitions(1).with_batch_size(batch_rows).with_sort_spill_reservation_bytes(0);
     // A sort would concatenate small batches, and fail if that exceeded its share, as it can by a bitmap of nulls.
@@ -50,7 +58,7 @@ pub(crate) fn session(
     let disk = DiskManagerBuilder::default().with_temp_file_factory(Arc::new(SortFiles(files)));
     let runtime = RuntimeEnv {
         memory_pool: Arc::new(grant),
-        disk_manager: Arc::new(disk.with_max_spill_merge_fan_in(MERGED_FILES_MAX).build()?),
+        disk_manager: Arc::new(disk.with_max_spill_merge_fan_in(merged_files).build()?),
         ..RuntimeEnv::clone(template.runtime_env())
     };
     let rules = template.physical_optimizers().iter().filter_map(|rule| match rule.name() {
