@@ -36,6 +36,7 @@ mod duckdb;
 mod engine;
 mod identities;
 mod mesh;
+mod mixed_numbers;
 mod nesting;
 mod oracles;
 mod postgresql;
@@ -143,7 +144,7 @@ fn run_checks(schemas: Schemas, seeds: &[u64], with_duckdb: bool) -> Report {
 }
 
 /// Runs each statement once on six nodes. Every fifth is compared with DuckDB, and the others with PostgreSQL. One in
-/// `time_series_period` is about time series.
+/// `time_series_period` is about time series, and one in ten mixes numeric types.
 fn compare_with_oracles(schemas: Schemas, seeds: &[u64], time_series_period: u64) -> Report {
     let mut postgresql = SqlOracle::postgresql();
     let mut duckdb = SqlOracle::duckdb();
@@ -155,6 +156,7 @@ fn compare_with_oracles(schemas: Schemas, seeds: &[u64], time_series_period: u64
             choices.names = names.clone();
             let (statement, oracle) = match seed % 5 {
                 _ if (seed + 1) % time_series_period == 0 => (time_series::statement(choices), &mut postgresql),
+                _ if seed % 10 == 1 => (mixed_numbers::statement(choices), &mut postgresql),
                 0 => (duckdb::statement(choices), &mut duckdb),
                 _ => (postgresql::statement(choices), &mut postgresql),
             };

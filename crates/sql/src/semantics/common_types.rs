@@ -5,6 +5,9 @@
 //! Here, a date is promoted to a timestamp and a timestamp to an instant, and the only strings that are converted are
 //! literals. Runs before DataFusion's type coercion; [`super::session_time`] later applies the session time zone to the
 //! casts.
+//!
+//! Until that coercion, DataFusion gives a `CASE` or a union the type of its first alternative. Both get their final
+//! type here, because other rewrites choose casts by it.
 
 use std::sync::Arc;
 
@@ -12,8 +15,9 @@ use arrow::datatypes::{DataType, Field};
 use datafusion::common::tree_node::Transformed;
 use datafusion::common::{Column, DFSchema, JoinType, NullEquality, Result, ScalarValue};
 use datafusion::logical_expr::expr::InSubquery;
+use datafusion::logical_expr::type_coercion::binary::type_union_coercion;
 use datafusion::logical_expr::{
-    BinaryExpr, Expr, ExprSchemable, LogicalPlan, Operator, Projection, ScalarUDF, cast, lit, when,
+    BinaryExpr, Case, Expr, ExprSchemable, LogicalPlan, Operator, Projection, ScalarUDF, cast, lit, when,
 };
 use overlay_functions::datetime::signatures::{INTERVAL, common_type, in_micros, is_string};
 use overlay_functions::sql_err;
@@ -81,6 +85,7 @@ pub fn rewrite(mut expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> 
             is_unwrapped
                 | tests_changed.transpose()?.unwrap_or(false)
                 | unify(results.into_iter().chain(case.else_expr.as_deref_mut()), columns)?
+                | widen_first_result(case, columns)
         }
         // The result has the type of the first argument.
         Expr::ScalarFunction(call) if call.name() == "nullif" && call.args.first().is_some_and(is_time) => {
@@ -116,6 +121,28 @@ pub fn rewrite(mut expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> 
         _ => false,
     };
     Ok(Transformed::new_transformed(expr, is_changed || has_decimal_literals))
+}
+
+/// Casts the first typed result of a `CASE` over numbers to the type of all results. Returns whether it had another.
+fn widen_first_result(case: &mut Case, columns: &DFSchema) -> bool {
+    let results = case.when_then_expr.iter_mut().map(|(_, then)| then.as_mut());
+    let mut results = Vec::from_iter(results.chain(case.else_expr.as_deref_mut()));
+    let types = Vec::from_iter(results.iter().map(|result| result.get_type(columns).unwrap_or(DataType::Null)));
+    let Some(common) = common_number_type(&types) else { return false };
+    let Some(first) = types.iter().position(|data_type| !data_type.is_null()) else { return false };
+    types[first] != common && cast_operand(results.swap_remove(first), common)
+}
+
+/// Returns the type that DataFusion's coercion gives to these alternatives, or `None` if they are not numbers.
+fn common_number_type<'a>(types: impl IntoIterator<Item = &'a DataType>) -> Option<DataType> {
+    let mut common: Option<DataType> = None;
+    for data_type in types.into_iter().filter(|data_type| !data_type.is_null()) {
+        if !data_type.is_numeric() {
+            return None;
+        }
+        common = Some(type_union_coercion(common.as_ref().unwrap_or(data_type), data_type)?);
+    }
+    common
 }
 
 /// Gives a number the decimal type that it is compared with, if that is exact. DataFusion would cast the column
@@ -159,8 +186,10 @@ pub fn rewrite_node(mut plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
             // DataFusion does not update a union's schema after planning. Update it here, because an enclosing union
             // reads it.
             let first = union.inputs.iter().take(1).flat_map(|input| input.schema().fields().iter());
-            let fields = union.schema.iter().zip(first).map(|((table, field), input)| {
-                let data_type = common_type([input.data_type()]).unwrap_or_else(|| field.data_type().clone());
+            let fields = union.schema.iter().zip(first).enumerate().map(|(column, ((table, field), input))| {
+                let types = union.inputs.iter().map(|input| input.schema().field(column).data_type());
+                let common = common_type([input.data_type()]).or_else(|| common_number_type(types));
+                let data_type = common.unwrap_or_else(|| field.data_type().clone());
                 (table.cloned(), Arc::new(Field::clone(field).with_data_type(data_type)))
             });
             let schema = DFSchema::new_with_metadata(fields.collect(), union.schema.metadata().clone())?;
