@@ -26,6 +26,7 @@ use datafusion::common::{JoinType, Result, Statistics, internal_err};
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
 use datafusion::physical_expr::equivalence::{EquivalenceClass, EquivalenceGroup};
 use datafusion::physical_expr::expressions::{Column, Literal};
+use datafusion::physical_expr::utils::collect_columns;
 use datafusion::physical_expr::{EquivalenceProperties, PhysicalExpr};
 use datafusion::physical_plan::aggregates::{AggregateExec, AggregateMode};
 use datafusion::physical_plan::execution_plan::{CardinalityEffect, replace_children_if_necessary};
@@ -105,7 +106,12 @@ fn has_doubtful_order(plan: &Arc<dyn ExecutionPlan>, keys: Option<Vec<Arc<dyn Ph
     }
     if !window_functions(plan).is_empty() {
         let sorted = order_keys(plan);
-        return !keys.is_some_and(|keys| keys.iter().all(|key| sorted.contains(key)));
+        let Some(keys) = keys else { return true };
+        // DataFusion would take a sort by `(ts::time, ts)` for one by `ts`.
+        if share_a_column(&sorted) {
+            return !sorted.starts_with(&keys);
+        }
+        return !keys.iter().all(|key| sorted.contains(key));
     }
     let keys = keys.and_then(|keys| match plan.downcast_ref::<ProjectionExec>() {
         Some(projection) => {
@@ -115,6 +121,12 @@ fn has_doubtful_order(plan: &Arc<dyn ExecutionPlan>, keys: Option<Vec<Arc<dyn Ph
         None => plan.downcast_ref::<FilterExec>()?.projection().is_none().then_some(keys),
     });
     !plan.is::<FewerClaimsExec>() && plan.children().into_iter().any(|child| has_doubtful_order(child, keys.clone()))
+}
+
+/// Returns whether two of `keys` depend on the same column.
+fn share_a_column(keys: &[Arc<dyn PhysicalExpr>]) -> bool {
+    let mut seen = HashSet::new();
+    keys.iter().flat_map(collect_columns).any(|column| !seen.insert(column))
 }
 
 /// The properties of an operator that can be trusted.
