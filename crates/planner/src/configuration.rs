@@ -2,12 +2,18 @@
 
 use std::sync::Arc;
 
+use async_trait::async_trait;
+use datafusion::catalog::Session;
 use datafusion::error::{DataFusionError, Result};
+use datafusion::execution::context::QueryPlanner;
 use datafusion::execution::object_store::ObjectStoreRegistry;
 use datafusion::execution::runtime_env::RuntimeEnv;
 use datafusion::execution::{SessionState, SessionStateBuilder, TaskContext};
+use datafusion::logical_expr::LogicalPlan;
 use datafusion::logical_expr::planner::ExprPlanner;
 use datafusion::optimizer::extract_equijoin_predicate::ExtractEquijoinPredicate;
+use datafusion::physical_plan::ExecutionPlan;
+use datafusion::physical_planner::{DefaultPhysicalPlanner, PhysicalPlanner};
 use datafusion::prelude::SessionConfig;
 use object_store::ObjectStore;
 use overlay_core::api::request::{CATALOG, SCHEMA};
@@ -34,6 +40,7 @@ use overlay_sql::{aggregates, analysis};
 use crate::exchange_strategy::{ExchangeStrategy, physical_rule};
 use crate::extension::Extension;
 use crate::operators::gap_fill::GapFillPlanner;
+use crate::operators::materialize::MaterializePlanner;
 use crate::operators::plan_properties;
 
 /// Returns the template for sessions: the options, functions and rules, but no tables.
@@ -77,7 +84,7 @@ pub(crate) fn session_state(
         .with_config(config)
         .with_runtime_env(runtime)
         .with_default_features()
-        .with_query_planner(Arc::new(GapFillPlanner))
+        .with_query_planner(Arc::new(ExtendedPlanner))
         .with_relation_planners(vec![
             Arc::new(SummaryPlanner),
             Arc::new(join_columns::SharedColumnsFirst),
@@ -133,6 +140,21 @@ pub(crate) fn allowed_functions_context(state: &SessionState, extension: &Extens
     let config = state.config().clone();
     let runtime = Arc::clone(state.runtime_env());
     TaskContext::new(None, id, config, scalars, [].into(), aggregates, windows, runtime)
+}
+
+/// DataFusion's physical planner, extended to the nodes that Overlay adds.
+#[derive(Debug)]
+struct ExtendedPlanner;
+
+#[async_trait]
+impl QueryPlanner for ExtendedPlanner {
+    async fn create_physical_plan(&self, plan: &LogicalPlan, session: &dyn Session) -> Result<Arc<dyn ExecutionPlan>> {
+        let planner = DefaultPhysicalPlanner::with_extension_planners(vec![
+            Arc::new(GapFillPlanner),
+            Arc::new(MaterializePlanner::default()),
+        ]);
+        planner.create_physical_plan(plan, session).await
+    }
 }
 
 /// A registry without stores: `SELECT * FROM '/etc/passwd.csv'` finds nothing.

@@ -19,6 +19,7 @@ use overlay_sql::output_types::with_integer_fields;
 use overlay_sql::policy;
 use overlay_sql::semantics::subquery_order;
 use overlay_sql::syntax::lowering;
+use overlay_sql::upstream::outer_tables;
 
 use crate::error::PlanError;
 
@@ -43,8 +44,11 @@ pub(crate) async fn plan_unchecked(
     extension: &SqlExtension,
     table_names: &[String],
     sql: &str,
-    statement: Statement,
+    mut statement: Statement,
 ) -> Result<LogicalPlan, PlanError> {
+    if let Some(query) = policy::query_of(&mut statement) {
+        outer_tables::qualify(query);
+    }
     let planned = statement_to_plan(session, statement).await;
     planned.map_err(|error| match translate_with_names(&error, sql, table_names, extension) {
         Some(translated) => PlanError::Invalid(translated),

@@ -32,6 +32,7 @@ use overlay_scheduler::meter::Meter;
 use overlay_sql::upstream::offsets::UNREACHABLE_LIMIT;
 use overlay_sql::walk::Walk;
 
+use crate::operators::materialize::MaterializeExec;
 use crate::outline::outline;
 use crate::pushdown::joins::JoinPushdownExec;
 
@@ -224,7 +225,8 @@ fn gathered_bytes(plan: &dyn ExecutionPlan, is_gathered: bool) -> u64 {
 pub(crate) struct EarlyStopCauses {
     /// An ancestor has a limit, and no operator in between consumes its whole input first, as a sort does.
     limit: bool,
-    /// The subtree is an input of a join, or of a union below a limit. The other input can make it unnecessary.
+    /// The subtree is an input of a join, or of a union below a limit. The other input can make it unnecessary. So
+    /// can another copy of a [`MaterializeExec`].
     branch: bool,
 }
 
@@ -248,6 +250,7 @@ pub(crate) fn register_leaves(
     may_stop.branch |= may_stop.limit && (plan.is::<UnionExec>() || plan.is::<InterleaveExec>());
     may_stop.branch |= plan.is::<HashJoinExec>()
         || plan.is::<JoinPushdownExec>()
+        || plan.is::<MaterializeExec>()
         || plan.is::<NestedLoopJoinExec>()
         || plan.is::<SortMergeJoinExec>()
         || plan.is::<SymmetricHashJoinExec>()

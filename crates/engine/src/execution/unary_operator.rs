@@ -49,3 +49,26 @@ macro_rules! unary_operator {
     };
 }
 pub use unary_operator;
+
+/// Implements the methods of an operator that returns the rows of its input, in one partition.
+#[macro_export]
+macro_rules! gathers_input {
+    () => {
+        fn required_input_distribution(&self) -> Vec<Distribution> {
+            vec![Distribution::SinglePartition]
+        }
+
+        fn benefits_from_input_partitioning(&self) -> Vec<bool> {
+            vec![false]
+        }
+
+        fn child_stats_requests(&self, _: Option<usize>) -> Vec<ChildStats> {
+            vec![ChildStats::At(None)]
+        }
+
+        fn statistics_from_inputs(&self, inputs: &[Arc<Statistics>], _: &StatisticsArgs) -> Result<Arc<Statistics>> {
+            Ok(inputs.first().cloned().unwrap_or_else(|| Arc::new(Statistics::new_unknown(&self.schema()))))
+        }
+    };
+}
+pub use gathers_input;

@@ -13,6 +13,7 @@ use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::limit::LocalLimitExec;
 use overlay_engine::execution::leaf::OverlayScanExec;
 use overlay_sql::limits::allow_list::PhysicalRule;
+use overlay_sql::syntax::materialize::is_materialized;
 use overlay_sql::upstream::offsets::UNREACHABLE_LIMIT;
 use overlay_sql::walk::{Walk, any_expr, any_node};
 
@@ -41,7 +42,7 @@ pub(crate) fn session(tree: &SessionState, extension: &Extension) -> SessionStat
 ///
 /// # Errors
 /// Fails if a scalar subquery may return several rows. As a join, it would multiply rows instead of raising an error.
-/// Also fails if the query reads a series view.
+/// Also fails if the query reads a series view, or materializes rows.
 pub(crate) fn checked_query(statement: LogicalPlan) -> Result<LogicalPlan> {
     let query = match statement {
         LogicalPlan::Explain(explain) => Arc::unwrap_or_clone(explain.plan),
@@ -57,6 +58,9 @@ pub(crate) fn checked_query(statement: LogicalPlan) -> Result<LogicalPlan> {
     }
     if has_series_view(&query) {
         return plan_err!("a view is computed by series on the Leader");
+    }
+    if any_node(&query, |node| Ok(is_materialized(node)))? {
+        return plan_err!("the outer rows of a subquery are computed once on the Leader");
     }
     Ok(query)
 }

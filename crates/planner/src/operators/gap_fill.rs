@@ -6,27 +6,18 @@ use arrow::datatypes::{Field, Schema};
 use async_trait::async_trait;
 use datafusion::catalog::Session;
 use datafusion::common::{DFSchema, Result, internal_err};
-use datafusion::execution::context::QueryPlanner;
 use datafusion::logical_expr::physical_planning_context::PhysicalPlanningContext;
 use datafusion::logical_expr::{Expr, LogicalPlan, UserDefinedLogicalNode};
 use datafusion::physical_expr::create_physical_expr;
 use datafusion::physical_plan::ExecutionPlan;
-use datafusion::physical_planner::{DefaultPhysicalPlanner, ExtensionPlanner, PhysicalPlanner};
+use datafusion::physical_planner::{ExtensionPlanner, PhysicalPlanner};
 use overlay_engine::series::gap_fill::GapFiller;
 use overlay_engine::series::sorted_gap_fill::GapFillExec;
 use overlay_sql::syntax::gap_fill::{Fill, GapFill};
 
-/// DataFusion's planner, extended to plan [`GapFill`].
+/// Creates the operator for a [`GapFill`] node.
 #[derive(Debug)]
 pub(crate) struct GapFillPlanner;
-
-#[async_trait]
-impl QueryPlanner for GapFillPlanner {
-    async fn create_physical_plan(&self, plan: &LogicalPlan, session: &dyn Session) -> Result<Arc<dyn ExecutionPlan>> {
-        let planner = DefaultPhysicalPlanner::with_extension_planners(vec![Arc::new(GapFillPlanner)]);
-        planner.create_physical_plan(plan, session).await
-    }
-}
 
 #[async_trait]
 impl ExtensionPlanner for GapFillPlanner {

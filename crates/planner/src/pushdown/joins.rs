@@ -29,7 +29,7 @@ use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
 use overlay_columnar::array_size::batch_bytes;
 use overlay_engine::execution::aggregate_stages::first_stage;
-use overlay_engine::execution::unary_operator::{single_partition, unary_operator};
+use overlay_engine::execution::unary_operator::{gathers_input, single_partition, unary_operator};
 use overlay_sql::walk::Walk;
 use parking_lot::Mutex;
 
@@ -159,27 +159,6 @@ impl Side {
             None => plan.children().into_iter().find_map(|child| self.find_in(child)),
         }
     }
-}
-
-/// Implements the methods of an operator that returns the rows of its input, in one partition.
-macro_rules! gathers_input {
-    () => {
-        fn required_input_distribution(&self) -> Vec<Distribution> {
-            vec![Distribution::SinglePartition]
-        }
-
-        fn benefits_from_input_partitioning(&self) -> Vec<bool> {
-            vec![false]
-        }
-
-        fn child_stats_requests(&self, _: Option<usize>) -> Vec<ChildStats> {
-            vec![ChildStats::At(None)]
-        }
-
-        fn statistics_from_inputs(&self, inputs: &[Arc<Statistics>], _: &StatisticsArgs) -> Result<Arc<Statistics>> {
-            Ok(inputs.first().cloned().unwrap_or_else(|| Arc::new(Statistics::new_unknown(&self.schema()))))
-        }
-    };
 }
 
 /// Returns the result of its input, but has the scanning nodes compute it if possible.

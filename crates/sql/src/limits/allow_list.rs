@@ -18,6 +18,7 @@ use super::bounded_rules::{Guard, LogicalRule, UNGUARDED, bounded};
 use crate::extension::SqlExtension;
 use crate::semantics::windows;
 use crate::syntax::gap_fill::GapFill;
+use crate::syntax::materialize::is_materialized;
 use crate::upstream::{aggregate_order, correlation, filter_pushdown, in_lists, join_keys, unique_keys};
 
 /// A physical optimizer rule.
@@ -145,8 +146,8 @@ pub fn is_node_allowed(node: &LogicalPlan) -> bool {
     let is_source = matches!(node, TableScan(_) | Values(_) | EmptyRelation(_));
     let is_row_wise = matches!(node, Projection(_) | Filter(_) | Unnest(_) | Limit(_) | Subquery(_) | SubqueryAlias(_));
     let is_set_wise = matches!(node, Aggregate(_) | Distinct(_) | Window(_) | Sort(_) | Join(_) | Union(_));
-    let fills_gaps = GapFill::from_plan(node).is_some();
-    is_source || is_row_wise || is_set_wise || fills_gaps || matches!(node, Explain(_) | Analyze(_))
+    let is_own = GapFill::from_plan(node).is_some() || is_materialized(node);
+    is_source || is_row_wise || is_set_wise || is_own || matches!(node, Explain(_) | Analyze(_))
 }
 
 #[cfg(test)]

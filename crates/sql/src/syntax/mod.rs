@@ -4,7 +4,7 @@
 //! Handled in the parsed statement and then in the plan ([`lowering`]):
 //! - [`asof_join`], [`distinct_on`], and [`quantified`] for `ANY` and `ALL`;
 //! - [`gap_fill`], [`summarize`], and [`lateral`] for the nearest row and for a series per row;
-//! - [`dependent_join`] for other correlated subqueries, with [`outer_references`];
+//! - [`dependent_join`] for other correlated subqueries, with [`outer_references`] and [`materialize`];
 //! - [`whole_rows`] for `count(t.*)`.
 //!
 //! Expanded to simpler syntax:
@@ -35,6 +35,7 @@ pub mod keywords;
 pub mod lateral;
 pub mod like_escape;
 pub mod lowering;
+pub mod materialize;
 pub mod named_arguments;
 pub mod outer_references;
 pub mod pivot;

@@ -6,6 +6,7 @@
 //! - [`precedence`] corrects operator precedence;
 //! - [`named_windows`] inlines window definitions;
 //! - [`similar_to`] and [`join_using`] expand to simpler syntax;
+//! - [`outer_tables`] keeps the columns of a subquery from hiding outer tables;
 //! - [`cast_labels`] gives different casts different names.
 //!
 //! Rewrites of the logical plan:
@@ -38,6 +39,7 @@ pub mod join_using;
 pub mod multiset_operations;
 pub mod named_windows;
 pub mod offsets;
+pub mod outer_tables;
 pub mod precedence;
 pub mod running_extrema;
 pub mod semi_joins;

@@ -16,7 +16,7 @@ use datafusion::logical_expr::{
     Union, WindowFrame, binary_expr, ident, lit, when,
 };
 
-use super::{Unnester, repeatable};
+use super::{Unnester, outer_values, repeatable};
 use crate::analysis::map_named_expressions;
 use crate::semantics::subquery_order::{expose_keys, has_implicit_order, with_order};
 use crate::syntax::asof_join::has_subquery;
@@ -96,6 +96,7 @@ impl<'a> Domain<'a> {
             _ if outer_columns(plan)?.is_empty() => self.uncorrelated(plan),
             (LogicalPlan::Join(join), _) => self.join(join),
             (LogicalPlan::Union(union), _) => self.union(union),
+            (LogicalPlan::Values(list), _) => self.bind(&outer_values::as_projection(list, &self.unnester.new_name())?),
             (_, [input]) => self.unary(plan, self.bind(input)?),
             _ => unsupported(),
         })

@@ -4,10 +4,11 @@
 //! *domain*. The result is joined back to the outer rows by these values. [`super::quantified`] has already reduced
 //! `EXISTS`, `IN` and `ANY` to scalar subqueries, so only those and `LATERAL` remain.
 //!
-//! This reads the outer rows several times, so they must be repeatable. A subquery that [`correlation`] can join
-//! directly is left to it. So is one that cannot be handled here, which is then rejected.
+//! This reads the outer rows several times, so those that could differ each time are materialized. A subquery that
+//! [`correlation`] can join directly is left to it. So is one that cannot be handled here, which is then rejected.
 
 mod domain;
+mod outer_values;
 mod repeatable;
 
 use std::cell::Cell;
@@ -117,8 +118,14 @@ impl Unnester {
         if !matches!(join.join_type, JoinType::Inner | JoinType::Left) || is_volatile(&join.right)? {
             return Ok(None);
         }
+        if let Some(joined) = outer_values::join_directly(join, &self.new_name())? {
+            return Ok(Some(joined));
+        }
         let references = outer_columns(&join.right)?;
-        let outer = repeatable::break_ties(&join.left)?;
+        let mut outer = repeatable::break_ties(&join.left)?;
+        if should_materialize(&outer, &references)? {
+            outer = repeatable::materialize(outer)?;
+        }
         let right = Domain::new(self, &outer, &references)?.bind(&join.right)?;
         let mut conditions = same_keys(references.iter(), &right.keys);
         conditions.extend(join.on.iter().map(|(left, right)| left.clone().eq(right.clone())));
@@ -158,12 +165,17 @@ impl Unnester {
         let mut input = node.inputs()[0].clone();
         if !dependent.is_empty() {
             input = repeatable::break_ties(&input)?;
-            let outer = match node {
+            let mut outer = match node {
                 LogicalPlan::Filter(filter) => {
                     with_pushable_conditions(input.clone().into(), &filter.predicate)?.build()?
                 }
                 _ => input.clone(),
             };
+            let references: BTreeSet<Column> = dependent.iter().flat_map(|scalar| scalar.references.clone()).collect();
+            if should_materialize(&outer, &references)? {
+                outer = repeatable::materialize(outer)?;
+                input = outer.clone();
+            }
             for scalar in dependent {
                 let (joined, value) = self.join_scalar(input, &outer, &scalar)?;
                 input = joined;
@@ -234,6 +246,12 @@ fn correlated_scalars(node: &LogicalPlan) -> Result<Vec<Scalar>> {
         })
     })?;
     Ok(scalars)
+}
+
+/// Returns whether `references` could differ between copies of `outer`. Volatile rows are left to be rejected, because
+/// an earlier rewrite may already have copied them.
+fn should_materialize(outer: &LogicalPlan, references: &BTreeSet<Column>) -> Result<bool> {
+    Ok(!repeatable::is_repeatable(outer, references)? && !is_volatile(outer)?)
 }
 
 fn is_volatile(plan: &LogicalPlan) -> Result<bool> {

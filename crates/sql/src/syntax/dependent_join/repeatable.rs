@@ -2,13 +2,17 @@
 //! silently get the result of an empty subquery.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNodeRecursion};
-use datafusion::common::{Column, DFSchema, Result};
-use datafusion::logical_expr::{Expr, ExprSchemable, LogicalPlan};
+use datafusion::common::{Column, DFSchema, JoinType, Result};
+use datafusion::logical_expr::{Expr, ExprSchemable, LogicalPlan, TableType};
 
 use crate::deterministic_order::with_deterministic_order;
-use crate::syntax::outer_references::outer_columns;
+use crate::semantics::subquery_order::project;
+use crate::syntax::asof_join::with_pushable_conditions;
+use crate::syntax::materialize::{Materialize, is_materialized};
+use crate::syntax::outer_references::{is_lateral, outer_columns};
 use crate::upstream::correlation::unsupported;
 use crate::walk::{PlanWalk, Walk};
 
@@ -33,6 +37,52 @@ pub(super) fn break_ties(plan: &LogicalPlan) -> Result<LogicalPlan> {
     ordered.data()
 }
 
+/// Makes the parts of `plan` that could differ between two runs, such as means of floats, run once for all copies.
+///
+/// The sides of a join are materialized rather than its result, so that conditions and projections still reach the
+/// tables. A part that refers to an outer query is left as it is.
+pub(super) fn materialize(plan: LogicalPlan) -> Result<LogicalPlan> {
+    let columns: BTreeSet<Column> = plan.schema().columns().into_iter().collect();
+    if is_repeatable(&plan, &columns)? {
+        return Ok(plan);
+    }
+    if is_filtered_join(&plan) {
+        let joined = with_filtered_sides(&plan)?.map_children(|input| materialize(input).map(Transformed::yes))?.data;
+        if is_repeatable(&joined, &columns)? {
+            return Ok(joined);
+        }
+    }
+    if !outer_columns(&plan)?.is_empty() {
+        return Ok(plan);
+    }
+    // The analyzer normalizes computed floats only in the node that reads the aggregate.
+    let rows = project(plan.schema().columns(), plan)?;
+    Ok(Materialize::wrap(rows))
+}
+
+/// Repeats the conditions of a filter on the sides of the join below it, which they cannot reach once materialized.
+fn with_filtered_sides(plan: &LogicalPlan) -> Result<LogicalPlan> {
+    let LogicalPlan::Filter(mut filter) = plan.clone() else { return Ok(plan.clone()) };
+    if let LogicalPlan::Join(mut join) = filter.input.as_ref().clone()
+        && matches!(join.join_type, JoinType::Inner | JoinType::Left)
+    {
+        join.left = Arc::new(with_pushable_conditions(join.left.as_ref().clone().into(), &filter.predicate)?.build()?);
+        if join.join_type == JoinType::Inner && !is_lateral(&join) {
+            let right = with_pushable_conditions(join.right.as_ref().clone().into(), &filter.predicate)?;
+            join.right = Arc::new(right.build()?);
+        }
+        filter.input = Arc::new(LogicalPlan::Join(join));
+    }
+    Ok(LogicalPlan::Filter(filter))
+}
+
+fn is_filtered_join(plan: &LogicalPlan) -> bool {
+    match plan {
+        LogicalPlan::Filter(filter) => is_filtered_join(&filter.input),
+        other => matches!(other, LogicalPlan::Join(_)),
+    }
+}
+
 /// Returns whether every run of `plan` gives the same values in `columns`, once [`break_ties`] has been applied.
 ///
 /// Columns are traced by their unqualified names, which can only include too many.
@@ -40,6 +90,9 @@ pub(super) fn is_repeatable(plan: &LogicalPlan, columns: &BTreeSet<Column>) -> R
     let mut needed: BTreeSet<String> = columns.iter().map(|column| column.name.clone()).collect();
     let mut is_repeatable = true;
     plan.apply_deep(|node| {
+        if is_materialized(node) {
+            return Ok(TreeNodeRecursion::Jump);
+        }
         let is_needed = |expr: &&Expr| needed.contains(&expr.qualified_name().1);
         let exprs: Vec<Expr> = match node {
             LogicalPlan::Projection(select) => select.expr.iter().filter(is_needed).cloned().collect(),
@@ -64,6 +117,11 @@ pub(super) fn is_repeatable(plan: &LogicalPlan, columns: &BTreeSet<Column>) -> R
             }
             LogicalPlan::Union(_) | LogicalPlan::Unnest(_) | LogicalPlan::Extension(_) => {
                 needed.extend(inputs.iter().flat_map(|input| input.schema().columns()).map(|column| column.name));
+            }
+            // The last digit of a built-in view's means depends on summaries, which a scan may divide differently.
+            LogicalPlan::TableScan(scan) if scan.source.table_type() == TableType::View => {
+                let mut fields = node.schema().fields().iter();
+                is_repeatable &= !fields.any(|field| field.data_type().is_floating() && needed.contains(field.name()));
             }
             LogicalPlan::Distinct(_) => needed.extend(node.schema().columns().into_iter().map(|column| column.name)),
             _ => {}
