@@ -1,7 +1,7 @@
 //! Serves a node's gRPC services and HTTP routes on a listener supplied by the caller.
 
 use std::future::Future;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use arrow::temporal_conversions::timestamp_s_to_datetime;
@@ -104,24 +104,35 @@ pub fn serve(
     let clients = OverlayServer::new(ClientServiceAdapter { clients })
         .max_decoding_message_size(REQUEST_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
-    let reflection_builder = || {
-        tonic_reflection::server::Builder::configure()
-            .register_encoded_file_descriptor_set(wire::FILE_DESCRIPTOR_SET)
-            .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
-    };
-    let invariant = "the build script generates valid descriptors";
-    // Older tools use the v1alpha reflection service.
-    let reflection = reflection_builder().build_v1().expect(invariant);
-    let reflection_alpha = reflection_builder().build_v1alpha().expect(invariant);
-    let routes = Routes::from(frontends.fallback(not_found))
+    let routes = Routes::from(with_reflection(frontends).fallback(not_found))
         .add_service(health)
         .add_service(peers)
         .add_service(clients)
         .add_service(tables)
         .add_service(members);
-    let serving =
-        serve_routes(incoming, routes.add_service(reflection).add_service(reflection_alpha), access, shutdown);
-    (Health(reporter), serving)
+    (Health(reporter), serve_routes(incoming, routes, access, shutdown))
+}
+
+/// Adds gRPC reflection to `router`. The first call decodes the descriptors, because most nodes never need them.
+fn with_reflection(router: Router) -> Router {
+    let routes: Arc<OnceLock<Routes>> = Arc::default();
+    let service = tower::service_fn(move |request: axum::extract::Request| {
+        tower::ServiceExt::oneshot(routes.get_or_init(reflection_routes).clone(), request)
+    });
+    router
+        .route_service("/grpc.reflection.v1.ServerReflection/{*rest}", service.clone())
+        .route_service("/grpc.reflection.v1alpha.ServerReflection/{*rest}", service)
+}
+
+/// Builds both versions of the reflection service. Older tools use v1alpha.
+fn reflection_routes() -> Routes {
+    let builder = || {
+        tonic_reflection::server::Builder::configure()
+            .register_encoded_file_descriptor_set(wire::FILE_DESCRIPTOR_SET)
+            .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
+    };
+    let invariant = "the build script generates valid descriptors";
+    Routes::new(builder().build_v1().expect(invariant)).add_service(builder().build_v1alpha().expect(invariant))
 }
 
 /// Serves one listener. Every listener passes through here, so no route can bypass the access policy.

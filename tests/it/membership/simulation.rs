@@ -25,6 +25,7 @@ use overlay_core::api::reason::FailureKind;
 use overlay_core::api::request::QuerySpec;
 use overlay_core::api::response::QueryState;
 use overlay_core::api::status::NodeStatus;
+use overlay_host::files::disk_space;
 use overlay_node::Node;
 use overlay_runtime::environment::{Entropy, Environment, Threads};
 use overlay_runtime::key_file;
@@ -34,6 +35,7 @@ use overlay_transport::connection_limiter::ConnectionLimiter;
 use overlay_transport::connector::{Connection, Connector, Incoming};
 use overlay_transport::datagrams::{DatagramNetwork, DatagramSocket};
 use overlay_transport::listener::{Listener, admit_connections};
+use tempfile::TempDir;
 use turmoil::Sim;
 use turmoil::net::{TcpListener, TcpStream, UdpSocket};
 
@@ -169,6 +171,15 @@ fn config(fixture: &Cluster, state: &Path, seed: u64) -> Arc<Config> {
         json["repair_after_s"] = 2.into();
     }
     simulated_config(json, state)
+}
+
+/// Creates a directory for the state of simulated nodes, in memory if 8 GiB are free there. A simulation cannot observe
+/// a real sync, but would wait for each.
+pub fn state_dir() -> TempDir {
+    let memory = Path::new("/dev/shm");
+    let has_room = cfg!(target_os = "linux") && disk_space(memory).is_ok_and(|space| space.free >= 8 << 30);
+    let dir = if has_room { tempfile::tempdir_in(memory) } else { tempfile::tempdir() };
+    dir.expect("a temporary directory can be created")
 }
 
 /// Adapts a configuration to the simulated network, with its state below `state`.
@@ -446,7 +457,7 @@ pub fn environment(seed: u64) -> Environment {
 fn simulate(fixture: &Arc<Cluster>, seed: u64) -> Vec<String> {
     fastrand::seed(seed);
 
-    let state = tempfile::tempdir().expect("a temporary directory");
+    let state = state_dir();
     let config = config(fixture, state.path(), seed);
     let mut rng = Rng::with_seed(seed);
     let mut sim = simulator(seed, FAULT_PERIOD + RECOVERY_MAX + LONG_QUERY_TIMEOUT * 2);

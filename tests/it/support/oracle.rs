@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
+use std::sync::OnceLock;
 
 use crate::support::csv_text::cells;
 
@@ -32,12 +33,18 @@ const MEASURED_COLUMNS: [&str; 4] = ["concentration", "raw_concentration", "aqi"
 pub struct Row {
     /// The date of the record's directory, as `YYYY-MM-DD`.
     pub date: String,
-    fields: Vec<String>,
+    line: String,
+    /// Parsed on first use, because most tests only count the rows.
+    fields: OnceLock<Vec<String>>,
 }
 
 impl Row {
+    fn new(date: &str, line: &str) -> Row {
+        Row { date: date.to_owned(), line: line.to_owned(), fields: OnceLock::new() }
+    }
+
     pub fn text(&self, column: &str) -> &str {
-        &self.fields[column_index(column)]
+        &self.fields.get_or_init(|| parse_record(&self.line))[column_index(column)]
     }
 
     /// Returns whether the row falls on 20 August 2020 in Los Angeles (UTC-7 on that date).
@@ -81,14 +88,13 @@ pub struct OracleQuery {
 
 impl OracleQuery {
     fn matches(&self, row: &Row) -> bool {
-        let concentration = row.number("concentration");
-        let lat_lon = [row.number("latitude"), row.number("longitude")]
-            .map(|degrees| degrees.expect("coordinates are never missing"));
         self.parameter.is_none_or(|parameter| parameter.eq_ignore_ascii_case(row.text("parameter")))
-            && self.min.is_none_or(|min| concentration.is_some_and(|value| value >= min))
-            && self.max.is_none_or(|max| concentration.is_some_and(|value| value <= max))
+            && self.min.is_none_or(|min| row.number("concentration").is_some_and(|value| value >= min))
+            && self.max.is_none_or(|max| row.number("concentration").is_some_and(|value| value <= max))
             && self.dates.is_none_or(|(from, to)| (from..=to).contains(&row.date.as_str()))
             && self.bbox.is_none_or(|[south, west, north, east]| {
+                let lat_lon = [row.number("latitude"), row.number("longitude")]
+                    .map(|degrees| degrees.expect("coordinates are never missing"));
                 let is_east_of_west = lat_lon[1] >= west;
                 let is_west_of_east = lat_lon[1] <= east;
                 let is_between = match west <= east {
@@ -120,7 +126,7 @@ impl Oracle {
             for file in fs::read_dir(&day).expect("the day's directory is readable") {
                 let text =
                     fs::read_to_string(file.expect("the directory entry is readable").path()).expect("valid UTF-8");
-                rows.extend(parse_records(&text).into_iter().map(|fields| Row { date: date.clone(), fields }));
+                rows.extend(text.lines().map(|line| Row::new(&date, line)));
             }
         }
         Oracle { rows }
@@ -148,11 +154,11 @@ impl Oracle {
     }
 }
 
-/// Parses CSV records with quoted or unquoted fields.
-fn parse_records(text: &str) -> Vec<Vec<String>> {
-    let records: Vec<_> = text.lines().map(cells).collect();
-    assert!(records.iter().all(|record| record.len() == COLUMNS.len()), "a record does not have 13 fields");
-    records
+/// Parses a CSV record with quoted or unquoted fields.
+fn parse_record(line: &str) -> Vec<String> {
+    let fields = cells(line);
+    assert_eq!(fields.len(), COLUMNS.len(), "{line}");
+    fields
 }
 
 #[test]
@@ -160,8 +166,7 @@ fn oracle_parses_quoted_fields() {
     let line =
         |name: &str| format!("\"1.50\",\"-2.0\",\"t\",\"CO\",\"-999.0\",\"u\",\"-3.5\",\"-999\",\"1\",{name},b,c,d\n");
     for (text, name) in [("\"a, b\"", "a, b"), ("\"say \"\"x\"\" \"", "say \"x\" "), ("plain", "plain"), ("\"\"", "")] {
-        let fields = parse_records(&line(text)).remove(0);
-        let row = Row { date: "2020-08-10".into(), fields };
+        let row = Row::new("2020-08-10", &line(text));
         assert_eq!(row.text("site_name"), name);
         let numbers = row.canonical(&["latitude", "longitude", "concentration", "raw_concentration", "aqi"]);
         assert_eq!(numbers, "1.5|-2|null|-3.5|null");

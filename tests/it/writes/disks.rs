@@ -32,9 +32,10 @@ use serde_json::{Map, json};
 use tempfile::TempDir;
 use turmoil::Sim;
 
+use super::client_hosts::ClientHosts;
 use super::simulated_table::table_write;
 use super::simulation::run_for;
-use crate::membership::simulation::{PORT, SimulatedNetwork, environment, simulated_config};
+use crate::membership::simulation::{PORT, SimulatedNetwork, environment, simulated_config, state_dir};
 use crate::support::client::{collect_result, sql};
 use crate::support::stored_table::write_cache;
 
@@ -46,7 +47,7 @@ struct World {
     config: Arc<Config>,
     is_full: BTreeMap<&'static str, Arc<AtomicBool>>,
     start_error: Rc<RefCell<Option<NodeError>>>,
-    calls: u64,
+    clients: ClientHosts,
     dir: TempDir,
 }
 
@@ -68,7 +69,7 @@ impl World {
             "history_hours": 0,
             "processes": hosts.iter().map(process).collect::<Map<_, _>>(),
         });
-        let dir = tempfile::tempdir().unwrap();
+        let dir = state_dir();
         let config = simulated_config(json, dir.path());
         let sim = turmoil::Builder::new()
             .rng_seed(0)
@@ -77,7 +78,8 @@ impl World {
             .max_message_latency(Duration::from_millis(10))
             .tcp_capacity(1 << 16)
             .build();
-        let mut world = World { sim, config, is_full: BTreeMap::new(), start_error: Rc::default(), calls: 0, dir };
+        let clients = ClientHosts::default();
+        let mut world = World { sim, config, is_full: BTreeMap::new(), start_error: Rc::default(), clients, dir };
         let environment = environment(0);
         hosts.iter().for_each(|host| world.add_host(host, &environment));
         world.wait(2);
@@ -123,16 +125,12 @@ impl World {
     }
 
     fn call<T: 'static>(&mut self, call: impl AsyncFnOnce(Client) -> T + 'static) -> T {
-        self.calls += 1;
         let addresses = self.is_full.keys().map(|host| format!("{host}:{PORT}")).collect();
         let key = key_file::read(&self.config).unwrap().unwrap();
-        let (sender, receiver) = std::sync::mpsc::channel();
-        self.sim.client(format!("client{}", self.calls), async move {
+        self.clients.run(&mut self.sim, async move {
             let client = Client::with_candidates(Arc::new(SimulatedNetwork), addresses).named("client").with_key(key);
-            Ok(sender.send(call(client).await)?)
-        });
-        self.sim.run().unwrap();
-        receiver.recv().unwrap()
+            call(client).await
+        })
     }
 
     /// Appends rows of about 8 bytes each.
@@ -141,14 +139,14 @@ impl World {
         let schema = TableSchema::new(TableDefinition { columns, ..Default::default() }).unwrap();
         let values = Int64Array::from_iter_values(ids.map(|id| fastrand::Rng::with_seed(id).i64(..)));
         let rows = RecordBatch::try_new(Arc::clone(schema.arrow()), vec![Arc::new(values)]).unwrap();
-        let dir = self.dir.path().join(format!("write{}", self.calls));
-        let cache = write_cache(&dir, &schema, &rows, self.calls.into(), Layout::default());
-        let request = table_write(table, &cache, ChangeId(self.calls + 1));
+        let dir = self.dir.path().join(format!("write{}", self.clients.calls()));
+        let cache = write_cache(&dir, &schema, &rows, self.clients.calls().into(), Layout::default());
+        let request = table_write(table, &cache, ChangeId(self.clients.calls() + 1));
         self.call(async move |client| client.write_table(&cache, request, &UploadCount::default()).await.map(drop))
     }
 
     fn remove(&mut self, table: &'static str) {
-        let change = ChangeId(self.calls + 1);
+        let change = ChangeId(self.clients.calls() + 1);
         self.call(async move |client| client.edit_table(table, &TableEdit::Remove, change).await).unwrap();
     }
 

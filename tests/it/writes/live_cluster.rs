@@ -1,10 +1,8 @@
 //! A simulated cluster that takes line protocol, for the tests of the log.
 
-use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::PathBuf;
-use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -20,8 +18,11 @@ use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use turmoil::Sim;
 
+use super::client_hosts::ClientHosts;
 use super::simulation::run_for;
-use crate::membership::simulation::{PORT, SimulatedNetwork, environment, fillable_disk, simulated_config, simulator};
+use crate::membership::simulation::{
+    PORT, SimulatedNetwork, environment, fillable_disk, simulated_config, simulator, state_dir,
+};
 use crate::support::client::{collect_result, sql};
 
 /// The Unix time at which a simulation starts.
@@ -33,7 +34,7 @@ pub struct LiveCluster {
     /// The seconds by which the wall clock of each host is ahead.
     pub clock_offsets: BTreeMap<&'static str, Arc<AtomicU64>>,
     full_disks: BTreeMap<&'static str, Arc<AtomicBool>>,
-    calls: u64,
+    clients: ClientHosts,
     _state: TempDir,
 }
 
@@ -54,7 +55,7 @@ impl LiveCluster {
                 json!({ "id": id, "role": role, "team": "all", "holds_data": true, "neighbors": neighbors });
         }
         change(&mut json);
-        let state = tempfile::tempdir().unwrap();
+        let state = state_dir();
         let config = simulated_config(json, state.path());
         let mut sim = simulator(seed, Duration::from_secs(7200));
         let shared = environment(seed);
@@ -71,7 +72,7 @@ impl LiveCluster {
             sim.host(host, move || serve(host, Arc::clone(&config), environment.clone()));
         }
         run_for(&mut sim, 3_000);
-        LiveCluster { sim, config, clock_offsets, full_disks, calls: 0, _state: state }
+        LiveCluster { sim, config, clock_offsets, full_disks, clients: ClientHosts::default(), _state: state }
     }
 
     pub fn advance(&mut self, seconds: u64) {
@@ -106,15 +107,7 @@ impl LiveCluster {
     /// Runs `request` with a client of `host`.
     pub fn call<T: 'static>(&mut self, host: &str, request: impl AsyncFnOnce(Client) -> T + 'static) -> T {
         let client = client(&self.config, &[host]);
-        let result = Rc::new(RefCell::new(None));
-        let slot = Rc::clone(&result);
-        self.calls += 1;
-        self.sim.client(format!("client{}", self.calls), async move {
-            slot.replace(Some(request(client()).await));
-            Ok(())
-        });
-        self.sim.run().unwrap();
-        result.take().unwrap()
+        self.clients.run(&mut self.sim, async move { request(client()).await })
     }
 
     /// Writes lines whose times count seconds from the start, and returns the status and the body.

@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use serde_json::json;
 use turmoil::Sim;
 
-use crate::membership::simulation::{fillable_disk, simulated_unix_time};
+use crate::membership::simulation::{fillable_disk, simulated_unix_time, state_dir};
 use crate::writes::simulated_table::{Row, table_write};
 use crate::writes::simulation::{FAULT_PERIOD, SimulationCounters, Write, WriteSimulation, run_for, run_seeds};
 
@@ -195,7 +195,7 @@ fn run_seed(uploads: &Path, seed: u64, totals: &Arc<Mutex<SimulationCounters>>) 
             "C": node("C", "worker", ["A", "B"]),
         },
     });
-    let state = tempfile::tempdir().unwrap();
+    let state = state_dir();
     let world = WriteSimulation::with_hosts(&HOSTS, config, uploads, state.path(), seed, totals);
     let hardware: [Hardware; 3] = Default::default();
     let index = |host| HOSTS.iter().position(|other| *other == host).unwrap();

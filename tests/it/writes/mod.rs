@@ -17,6 +17,7 @@
 //! - `majority_faults`: the same model on three nodes, under splits, power cuts, wrong clocks and disk faults.
 
 pub mod append_cost;
+pub mod client_hosts;
 pub mod compaction;
 pub mod damage;
 pub mod disks;

@@ -1,9 +1,7 @@
 //! A simulated cluster with one table `t`, which a test drives step by step.
 
-use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::io::Cursor;
-use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::time::Duration;
@@ -25,9 +23,12 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 use turmoil::Sim;
 
+use super::client_hosts::ClientHosts;
 use super::simulated_table::table_write;
 use super::simulation::run_for;
-use crate::membership::simulation::{PORT, SimulatedNetwork, environment, fillable_disk, simulated_config, simulator};
+use crate::membership::simulation::{
+    PORT, SimulatedNetwork, environment, fillable_disk, simulated_config, simulator, state_dir,
+};
 use crate::support::client::{collect_result, sql};
 
 /// The Unix time at which a simulation starts: 2020-12-01.
@@ -48,7 +49,7 @@ pub struct ScriptedCluster {
     schema: Option<TableSchema>,
     /// The text after each value that is written, such as `.5`.
     pub fraction: &'static str,
-    calls: u64,
+    clients: ClientHosts,
     _state: TempDir,
 }
 
@@ -70,7 +71,7 @@ impl ScriptedCluster {
                 json!({ "id": id, "role": role, "team": "all", "holds_data": true, "neighbors": neighbors });
         }
         adjust(&mut json);
-        let state = tempfile::tempdir().unwrap();
+        let state = state_dir();
         let config = simulated_config(json, state.path());
         let mut sim = simulator(0, Duration::from_secs(3600));
         let shared = environment(0);
@@ -97,7 +98,7 @@ impl ScriptedCluster {
             granularity: Granularity::Year,
             schema: None,
             fraction: "",
-            calls: 0,
+            clients: ClientHosts::default(),
             _state: state,
         }
     }
@@ -139,16 +140,10 @@ impl ScriptedCluster {
     pub fn call<T: 'static>(&mut self, host: &str, request: impl AsyncFnOnce(Client) -> T + 'static) -> T {
         let key = key_file::read(&self.config).unwrap().unwrap();
         let addresses = vec![format!("{host}:{PORT}")];
-        let result = Rc::new(RefCell::new(None));
-        let slot = Rc::clone(&result);
-        self.calls += 1;
-        self.sim.client(format!("client{}", self.calls), async move {
+        self.clients.run(&mut self.sim, async move {
             let client = Client::with_candidates(Arc::new(SimulatedNetwork), addresses).named("client").with_key(key);
-            slot.replace(Some(request(client).await));
-            Ok(())
-        });
-        self.sim.run().unwrap();
-        result.take().unwrap()
+            request(client).await
+        })
     }
 
     pub fn write(&mut self, host: &str, rows: &[Row]) {
@@ -174,7 +169,8 @@ impl ScriptedCluster {
             ..ImportSpec::default()
         };
         let existing = self.schema.clone().map(|schema| ExistingTable { schema, sources: [].into() });
-        let options = Options { spec, existing, identity: Identity::Unique(self.calls.into()), ..Options::default() };
+        let identity = Identity::Unique(self.clients.calls().into());
+        let options = Options { spec, existing, identity, ..Options::default() };
         let input = Input::Reader { name: "rows.csv".into(), reader: Box::new(Cursor::new(csv)) };
         let prepared = overlay_import::prepare(vec![input], &options).unwrap();
         self.schema = Some(prepared.schema.clone());
@@ -188,7 +184,7 @@ impl ScriptedCluster {
         cache: Arc<PartitionDir>,
         adjust: impl FnOnce(&mut TableWrite),
     ) -> Result<ChangeSummary, Failure> {
-        let mut request = table_write("t", &cache, ChangeId(self.calls + 1));
+        let mut request = table_write("t", &cache, ChangeId(self.clients.calls() + 1));
         adjust(&mut request);
         self.call(host, async move |client| {
             Ok(client.write_table(&cache, request, &UploadCount::default()).await?.summary)
@@ -196,7 +192,7 @@ impl ScriptedCluster {
     }
 
     pub fn edit(&mut self, host: &str, edit: TableEdit) -> Result<u32, Failure> {
-        let change = ChangeId(self.calls + 1);
+        let change = ChangeId(self.clients.calls() + 1);
         self.call(host, async move |client| client.edit_table("t", &edit, change).await)
     }
 

@@ -40,7 +40,9 @@ use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
 use turmoil::Sim;
 
-use crate::membership::simulation::{PORT, SimulatedNetwork, environment, seeds, simulated_config, simulator};
+use crate::membership::simulation::{
+    PORT, SimulatedNetwork, environment, seeds, simulated_config, simulator, state_dir,
+};
 use crate::support::client::{collect_result, sql};
 use crate::support::cluster::{Cluster, Setup};
 use crate::writes::simulated_table::{DAYS, Key, Row, SimulatedTable, table_write};
@@ -556,7 +558,7 @@ pub fn run_for(sim: &mut Sim<'_>, millis: u64) -> bool {
 /// Runs one simulation, injecting random faults: 0 restarts a node gracefully, 1 crashes it, 2 also wipes its disk, and
 /// 3 restores its backup instead. Faults 4 to 7 split the network, 6 and 7 after an outage of all nodes.
 fn run_seed(template: &Cluster, table: SimulatedTable, seed: u64, totals: &Arc<Mutex<SimulationCounters>>) {
-    let state = tempfile::tempdir().unwrap();
+    let state = state_dir();
     let has_splits = seed % 3 == 2;
     let mode = if has_splits { WriteMode::Available } else { WriteMode::Majority };
     let world =
@@ -663,7 +665,7 @@ pub fn run_seeds(default_seeds: Range<u64>, run_seed: impl Fn(u64, &Arc<Mutex<Si
 #[test]
 fn replicas_are_deleted_only_after_every_member_acknowledged_the_removal() {
     let template = template_cluster();
-    let state = tempfile::tempdir().unwrap();
+    let state = state_dir();
     let world = WriteSimulation::new(&template, state.path(), 0, WriteMode::Available, &Arc::default());
     let mut sim = world.start();
     sim.host("n", || async { Ok(()) });
