@@ -53,9 +53,15 @@ impl Cadence {
     /// Adds the readings of the hour from the Unix time `start`. Returns their spacing, if it was found on the way.
     pub fn add_hour(&mut self, start: i64, readings: &[Reading<'_>]) -> Option<Spacing> {
         let [only] = readings else {
-            let gaps = find_gaps(&times(readings), &mut self.previous, &mut self.gaps);
+            let times = times(readings);
+            let has_leading_gap = sampling_gap(self.previous, *times.first()?).is_some();
+            let gaps = find_gaps(&times, &mut self.previous, &mut self.gaps);
             self.push(start, gaps);
-            return None;
+            // The gaps omit duplicates and bursts, and their minimum is then no bound.
+            if self.gaps.len() + 1 != times.len() + usize::from(has_leading_gap) {
+                return None;
+            }
+            return Some(Spacing { times: times.len() as u32, gap_min_s: gaps?.min });
         };
         if !only.has_value() {
             return None;
@@ -79,6 +85,10 @@ impl Cadence {
     #[inline]
     fn add_jittered_hour(&mut self, start: i64, only: &Reading<'_>) -> Option<Spacing> {
         let [1, bytes @ ..] = only.seconds else { return None };
+        // A zero starts a run of equal gaps, which the tally would only reject.
+        if matches!(bytes, [0, ..]) {
+            return None;
+        }
         let gaps = ShortGaps::new(bytes)?;
         let mut all = gaps.tally(i16::MAX);
         let spacing = Spacing { times: all.count + 1, gap_min_s: all.min };

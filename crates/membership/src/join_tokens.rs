@@ -17,6 +17,7 @@ use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::moment::Moment;
 use overlay_core::{NodeId, NodeInstance};
+use overlay_runtime::periodic;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
@@ -88,9 +89,11 @@ impl JoinTokens {
 
     /// Checks for pauses and returning members until the node stops.
     pub async fn watch(self: Arc<Self>) -> Infallible {
+        let mut ticks = periodic(WATCH_INTERVAL);
+        let mut lone_ticks = periodic(LONE_WATCH_INTERVAL);
         loop {
-            let interval = if self.node.membership.is_alone() { LONE_WATCH_INTERVAL } else { WATCH_INTERVAL };
-            tokio::time::sleep(interval).await;
+            let timer = if self.node.membership.is_alone() { &mut lone_ticks } else { &mut ticks };
+            timer.tick().await;
             drop(self.lock_and_prune());
         }
     }

@@ -131,11 +131,10 @@ impl AdoptedLinks {
 pub async fn run_adoption(adopted_links: Weak<AdoptedLinks>, membership: Arc<Membership>, clock: Clock) {
     let mut adoption = Adoption::new(adoption_candidates(&membership), clock());
     let mut ticks = periodic(CHECK_INTERVAL);
+    let mut lone_ticks = periodic(LONE_CHECK_INTERVAL);
     loop {
-        ticks.tick().await;
-        if membership.is_alone() {
-            ticks.reset_after(LONE_CHECK_INTERVAL);
-        }
+        let timer = if membership.is_alone() { &mut lone_ticks } else { &mut ticks };
+        timer.tick().await;
         let Some(adopted_links) = adopted_links.upgrade() else { return };
         adoption.set_candidates(adoption_candidates(&membership), clock());
         if let Some(peer) = adoption.adopted().cloned()

@@ -7,7 +7,7 @@
 //! - [`memory_account`]: the process's memory budget.
 //! - [`state_dir`], [`state_disk`], [`journal`]: state that persists across restarts.
 //! - [`state_format`]: rejects state that is too old or too new.
-//! - [`problems`], [`disk_watch`]: the current faults that need a person, and those of the disk.
+//! - [`problems`], [`disk_watch`]: the current faults that need an operator, and those of the disk.
 //! - [`key_file`]: stores the cluster key.
 //! - [`version`]: the protocol version and the fingerprint of a build.
 //! - [`log`], [`log_stream`]: reading the log file and streaming it to clients.
@@ -52,9 +52,10 @@ use std::time::Duration;
 
 use tokio::time::{Interval, MissedTickBehavior};
 
-/// Returns a timer for periodic work. After a late tick it waits a whole period, instead of catching up in a burst.
+/// Returns a timer for periodic work. It skips missed ticks instead of catching up in a burst, and keeps its phase, so that
+/// the timers that a node starts together wake it together.
 pub fn periodic(period: Duration) -> Interval {
     let mut ticks = tokio::time::interval(period);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
     ticks
 }

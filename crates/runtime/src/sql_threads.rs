@@ -91,7 +91,10 @@ impl SqlThreads {
         let mut state = self.state.lock();
         state.replaced.retain(|runtime| runtime.handle().metrics().num_alive_tasks() > 0);
         if state.probe.has_run.load(Ordering::Relaxed) {
-            state.probe = LivenessProbe::spawn(&state.current, now);
+            // Threads without a task are not blocked, and a probe would wake them.
+            if state.current.handle().metrics().num_alive_tasks() > 0 {
+                state.probe = LivenessProbe::spawn(&state.current, now);
+            }
             return;
         }
         if now.since(state.probe.spawned_at) < BLOCKED_AFTER || state.replaced.len() >= REPLACED_MAX {

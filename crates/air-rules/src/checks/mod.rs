@@ -241,6 +241,15 @@ impl Limits {
                 periods.push(self.check_samples(window, std::slice::from_ref(only), expected, spacing, |_| true));
                 continue;
             }
+            // A rolling hour is several summaries, whose times need not be decoded again either.
+            if let several @ [_, _, ..] = &readings[start..end]
+                && self.rules.kind == Kind::Concentration
+                && (several[0].varies || several[1].varies)
+                && several.iter().all(|reading| reading.hold_s == 0 && self.accepts(reading))
+            {
+                periods.push(self.check_samples(window, several, expected, spacing, |_| true));
+                continue;
+            }
             let mut period = self.check(window, &readings[..start], &readings[start..end], expected);
             if period.status == Status::Ok && self.is_stuck(&period, &periods) {
                 period.status = Status::Stuck;

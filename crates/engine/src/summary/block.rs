@@ -19,8 +19,12 @@ use super::rows::{self, Rows, end_time_slice};
 use crate::segment::{HOUR_S, Measure, Resolution, Statistic, is_series_column};
 use crate::storage::store::PartitionStorage;
 
-/// The fewest rows of a partition that has summaries. Those of a smaller one take a millisecond to compute.
+/// The fewest rows of a partition that has files of summaries. Those of a smaller one take a millisecond to compute.
 pub const ROWS_MIN: u64 = 1 << 15;
+
+/// The fewest rows of a partition in memory whose summaries are cached. The newest partitions of a live table are small,
+/// and alerts and pages scan them many times a minute.
+pub(super) const CACHED_ROWS_MIN: u64 = 1 << 11;
 
 /// The fewest rows in the average segment of a summary. A segment costs about as much as this many rows.
 const SEGMENT_ROWS_MIN: usize = 5;
@@ -103,7 +107,11 @@ impl BlockSource {
 
     /// Returns `false` if the block is known to be too small or too varied for a summary.
     pub fn may_have_summary(&self) -> bool {
-        self.partition.rows() >= ROWS_MIN && !self.summaries.sparse.lock().contains(&self.id)
+        let rows_min = match self.partition {
+            PartitionStorage::InMemory(_) => CACHED_ROWS_MIN,
+            PartitionStorage::OnDisk(_) => ROWS_MIN,
+        };
+        self.partition.rows() >= rows_min && !self.summaries.sparse.lock().contains(&self.id)
     }
 
     /// Returns the rows of those `zones` that are not empty.
@@ -162,7 +170,7 @@ impl BlockSource {
     }
 
     fn file(&mut self) -> Option<&(SummaryFile, Arc<Layout>)> {
-        if self.file.is_none() {
+        if self.file.is_none() && self.partition.rows() >= ROWS_MIN {
             let read = self.summaries.files.get()?.read_summary(&self.id.partition, &self.id.file_stem());
             let file = read.ok().and_then(|file| {
                 let layout = self.read_layout(&file)?;

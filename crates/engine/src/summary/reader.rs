@@ -9,7 +9,7 @@ use datafusion::error::Result;
 use overlay_core::lengths::to_u32;
 use overlay_storage::rows::concat_columns;
 
-use super::block::BlockSource;
+use super::block::{BlockSource, ROWS_MIN};
 use super::cache::Block;
 use super::layout::{self, Layout, ranges_between, time_column};
 use super::measures::{Measurer, derive, inputs_of, integers};
@@ -84,7 +84,9 @@ impl BlockSource {
             (Resolution::Hour, _) => REFINED_SEGMENTS_MIN,
             (Resolution::Zone, _) => 1,
         };
+        // A small partition has no file that could keep a finer layout.
         if selection.recurring >= recurring_min
+            && self.partition.rows() >= ROWS_MIN
             && request.boundaries.are_recurring
             && !self.summaries.saturated.lock().contains(&self.id)
         {

@@ -296,6 +296,11 @@ impl SegmentRequest {
             let keys = encode_as_integers(&rows.columns[column])?;
             for (run, own) in runs {
                 let mut class = Class::new(thresholds, self.has_constant_values(*own));
+                // Most runs have all their values, or none, and those are within one class.
+                let null_count = keys.nulls().map_or(0, |nulls| nulls.slice(run.start, run.len()).null_count());
+                if null_count == run.len() || (null_count == 0 && class.is_shared(&keys.values()[run.clone()])) {
+                    continue;
+                }
                 let entering = run.clone().filter(|row| keys.is_valid(*row) && class.enter(keys.value(*row)));
                 starts.extend(entering.skip(1));
                 if boundaries.separates_nulls {
@@ -341,6 +346,14 @@ struct Class<'a> {
 impl<'a> Class<'a> {
     fn new(thresholds: &'a [i64], is_single: bool) -> Class<'a> {
         Class { thresholds, is_single, low: i64::MAX, high: i64::MIN }
+    }
+
+    /// Returns whether all `keys` are in one class, which need not be the present one.
+    fn is_shared(&self, keys: &[i64]) -> bool {
+        let (low, high) = ordered::bounds(keys).unwrap_or_default();
+        let mut class = Class::new(self.thresholds, self.is_single);
+        class.enter(low);
+        high <= class.high
     }
 
     /// Becomes the class of `key`, and returns whether that is a change.

@@ -56,10 +56,11 @@ struct Row {
     mark: Option<bool>,
 }
 
-/// The smallest partition that has summaries.
+/// The smallest partition that has files of summaries.
 struct Fixture {
     random: fastrand::Rng,
     rows: Vec<Row>,
+    batch: RecordBatch,
     table: TableSchema,
     /// In memory and on disk.
     partitions: [PartitionStorage; 2],
@@ -129,7 +130,8 @@ impl Fixture {
         ];
         let session = SessionContext::new();
         datetime::functions().for_each(|function| session.register_udf(Arc::unwrap_or_clone(function)));
-        Fixture { random, rows, table, partitions, replicas, summaries: Arc::default(), session, _dir: dir }
+        let batch = partition.batch;
+        Fixture { random, rows, batch, table, partitions, replicas, summaries: Arc::default(), session, _dir: dir }
     }
 
     fn plan(&self, expr: Expr) -> Arc<dyn PhysicalExpr> {
@@ -387,6 +389,23 @@ fn full_cache_evicts_the_least_recently_used_block() {
         assert_eq!([0, 1].map(|block| fixture.hour_block(block).cached_segments().is_some()), are_cached);
         fixture.summaries.retain(|_| false);
         assert_eq!(fixture.summaries.memory_bytes(), 0);
+    }
+}
+
+#[test]
+fn small_partition_in_memory_has_cached_summaries_and_no_file() {
+    let mut fixture = Fixture::new();
+    fixture.summaries.read_files_of(&fixture.replicas);
+    let id = fixture.partitions[0].id();
+    for (rows, is_cached) in [(block::CACHED_ROWS_MIN - 1, false), (block::CACHED_ROWS_MIN, true)] {
+        let batch = fixture.batch.slice(0, rows as usize);
+        let stats = overlay_storage::batch_stats(&fixture.table, &batch);
+        let schema = fixture.table.clone();
+        let partition = Partition { id, schema, batch, zone_rows: ZONE_ROWS, csv_bytes: 0, stats };
+        fixture.partitions[0] = PartitionStorage::InMemory(Arc::new(MemoryPartition::new(&partition)));
+        assert_eq!(fixture.read_hours(0, &Boundaries::default()).is_some(), is_cached);
+        assert_eq!(fixture.hour_block(0).cached_segments().is_some(), is_cached);
+        assert!(fixture.summaries.outdated().is_empty());
     }
 }
 

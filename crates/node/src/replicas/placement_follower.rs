@@ -112,16 +112,24 @@ pub async fn follow_placement(
             None => false,
         };
         // Neither channel can close: that would require the membership to be dropped, which also ends this task.
-        tokio::select! {
-            biased;
-            _ = polls.tick() => {
-                if poll_reloads(&mut reloaders).await {
-                    retries.clear();
-                }
+        loop {
+            tokio::select! {
+                biased;
+                _ = polls.tick() => {}
+                _ = placements.changed() => break,
+                () = wait_for_changes(&loader.membership, &mut changes) => break,
+                () = std::future::ready(()), if has_deferred => break,
             }
-            _ = placements.changed() => {}
-            () = wait_for_changes(&loader.membership, &mut changes) => {}
-            () = std::future::ready(()), if has_deferred => {}
+            let started = Instant::now();
+            if poll_reloads(&mut reloaders).await {
+                retries.clear();
+                break;
+            }
+            // The membership signals every second, so a poll needs a round of its own only if it may have hidden that.
+            let is_slow = started.elapsed() >= POLL_INTERVAL / 2;
+            if is_slow || !retries.is_empty() || !loader.membership.placement().update_interval().is_zero() {
+                break;
+            }
         }
     }
 }

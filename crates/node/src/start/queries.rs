@@ -153,6 +153,7 @@ pub fn spawn_tasks(tasks: &mut Tasks, runner: &Arc<QueryRunner>, limiter: Arc<Co
     let maintainer = Arc::clone(runner);
     tasks.spawn(async move {
         let mut ticks = periodic(EXPIRE_INTERVAL);
+        let mut idle_ticks = periodic(IDLE_EXPIRE_INTERVAL);
         loop {
             ticks.tick().await;
             maintainer.pool().add_slots_for_long_jobs();
@@ -164,7 +165,11 @@ pub fn spawn_tasks(tasks: &mut Tasks, runner: &Arc<QueryRunner>, limiter: Arc<Co
             maintainer.node.report_omitted_lines(false);
             // The readers of the host cache rely on frequent confirmations of its version.
             if maintainer.cache.is_none() && maintainer.is_idle_and_alone() {
-                let _ = tokio::time::timeout(IDLE_EXPIRE_INTERVAL, maintainer.has_started.notified()).await;
+                tokio::select! {
+                    biased;
+                    () = maintainer.has_started.notified() => {}
+                    _ = idle_ticks.tick() => {}
+                }
             }
         }
     });

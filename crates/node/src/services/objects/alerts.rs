@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use arrow::datatypes::{DataType, Field};
@@ -109,10 +109,15 @@ impl Alerts {
         let membership = &self.writer.node.membership;
         let mut tasks = JoinSet::new();
         let mut checks = periodic(CHECK_INTERVAL);
+        let mut followed = Weak::new();
         loop {
             checks.tick().await;
-            let alerts: Vec<Alert> =
-                if membership.is_leader() { membership.catalog().current().objects() } else { Vec::new() };
+            let catalog = membership.is_leader().then(|| membership.catalog().current());
+            let previous = std::mem::replace(&mut followed, catalog.as_ref().map_or_else(Weak::new, Arc::downgrade));
+            if followed.ptr_eq(&previous) && tasks.try_join_next().is_none() {
+                continue;
+            }
+            let alerts: Vec<Alert> = catalog.map(|catalog| catalog.objects()).unwrap_or_default();
             while tasks.try_join_next().is_some() {}
             let mut running = self.running.lock();
             running.retain(|_, (running, task)| {

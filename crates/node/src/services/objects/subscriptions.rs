@@ -24,7 +24,8 @@ pub async fn run(membership: Arc<Membership>, intake: Intake) -> Infallible {
         checks.tick().await;
         while tasks.try_join_next().is_some() {}
         running.retain(|_, task| !task.is_finished());
-        if !may_subscribe(&membership) || !membership.is_synchronized() {
+        let is_unused = membership.catalog().current().objects::<Subscription>().is_empty();
+        if is_unused || !may_subscribe(&membership) || !membership.is_synchronized() {
             continue;
         }
         for subscription in membership.catalog().current().objects::<Subscription>() {

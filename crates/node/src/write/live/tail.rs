@@ -26,7 +26,7 @@ use overlay_engine::storage::store::{MemoryPartition, Store};
 use overlay_membership::Membership;
 use overlay_membership::catalog_snapshot::CatalogSnapshot;
 use overlay_storage::log::Changes;
-use overlay_storage::rows::time_ranges;
+use overlay_storage::rows::{sort_rows, time_ranges};
 use overlay_storage::{Partition, ZONE_ROWS, batch_stats};
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -35,7 +35,7 @@ use xxhash_rust::xxh3::xxh3_128;
 use super::gaps::{self, log_partition};
 use super::lookup::{PartitionLoader, SortedRows};
 use super::patches::{Patch, PatchCache, PatchError, TableUpdates, Updates};
-use super::tiers::{MERGED_RUNS, merge_newest, plan_merge};
+use super::tiers::{MERGED_RUNS, is_trickle, merge_newest, plan_merge, trickle_start};
 
 /// The number of rows from which the writer encodes a run. Most smaller ones are merged before any query needs them.
 const ENCODED_RUN_ROWS: usize = MERGED_RUNS * MERGED_RUNS;
@@ -244,11 +244,26 @@ impl Tails {
     /// Adds changes to a segment. Queries do not see them until it is [published](Self::publish).
     pub(super) fn add(&self, segment: &mut Segment, schema: &TableSchema, changes: &Changes) -> Result<(), ArrowError> {
         let now = self.membership.unix_ms();
+        let is_rare = segment.arrival_ms.is_some_and(|earlier| is_trickle(earlier, now));
         segment.arrival_ms = Some(segment.arrival_ms.map_or((now, now), |(first, last)| (first, last.max(now))));
-        for (start, rows) in time_ranges(schema, &changes.inserted)? {
+        for (start, mut rows) in time_ranges(schema, &changes.inserted)? {
             let runs = segment.runs.entry(start).or_default();
+            let mut encoded_rows_min = ENCODED_RUN_ROWS;
+            if is_rare {
+                let sizes = Vec::from_iter(runs.iter().map(|run| run.rows.rows.num_rows()));
+                if let Some(first) = trickle_start(&sizes, rows.num_rows(), rows.num_columns()) {
+                    let merged = Vec::from_iter(runs.drain(first..).map(|run| run.rows.rows.clone()).chain([rows]));
+                    rows = sort_rows(schema, &merged)?;
+                    // The next write usually replaces this run before a query needs it.
+                    encoded_rows_min = ENCODED_RUN_ROWS.max(rows.num_rows() + 1);
+                }
+            }
             let rows = merge_newest(schema, runs, |run| &run.rows, rows)?;
-            runs.push(self.build_run(schema, start, rows));
+            let run = self.build_run(schema, start, rows);
+            if run.rows.rows.num_rows() >= encoded_rows_min {
+                let _ = LazyLock::force(&*run.partition.0);
+            }
+            runs.push(run);
         }
         for (start, rows) in time_ranges(schema, &changes.updated)? {
             let updates = segment.updates.entry(start).or_default();
@@ -270,11 +285,7 @@ impl Tails {
             let partition = Partition { id, schema, batch: rows, zone_rows: ZONE_ROWS, csv_bytes: 0, stats };
             Arc::new(MemoryPartition::new(&partition))
         });
-        let partition = LazyLock::new(encode);
-        if sorted.rows.num_rows() >= ENCODED_RUN_ROWS {
-            let _ = LazyLock::force(&partition);
-        }
-        Run { rows: sorted, partition: LazyPartition(Arc::new(partition)) }
+        Run { rows: sorted, partition: LazyPartition(Arc::new(LazyLock::new(encode))) }
     }
 
     /// Replaces the segments of a log that queries see.

@@ -14,6 +14,32 @@ use super::lookup::SortedRows;
 pub const MERGED_RUNS: usize = 8;
 /// The number of rows from which a run is not merged, because that would delay the next writes.
 const LARGE_RUN_ROWS: usize = 1 << 15;
+/// The most values in a run that is sorted again for each write of a [trickle](is_trickle).
+const TRICKLE_CELLS_MAX: usize = 1 << 15;
+/// The least duration of a trickle, and the least pause before one of its writes.
+const TRICKLE_DURATION_MIN_MS: u64 = 60_000;
+const TRICKLE_PAUSE_MIN_MS: u64 = 1000;
+
+/// Returns whether writes are so rare that merging each costs less than its own run would cost the views, which scan
+/// every run several times. The arguments are the Unix times of the first, the previous and the present write.
+pub fn is_trickle((first_ms, previous_ms): (u64, u64), now_ms: u64) -> bool {
+    now_ms.saturating_sub(first_ms) >= TRICKLE_DURATION_MIN_MS
+        && now_ms.saturating_sub(previous_ms) >= TRICKLE_PAUSE_MIN_MS
+}
+
+/// Returns the first of the newest runs that a write of a trickle is merged with, if any. `sizes` are the numbers of rows
+/// of all runs, and the write has `rows` and `columns`.
+pub fn trickle_start(sizes: &[usize], mut rows: usize, columns: usize) -> Option<usize> {
+    let mut start = None;
+    for (index, size) in sizes.iter().enumerate().rev() {
+        rows += size;
+        if rows * columns > TRICKLE_CELLS_MAX {
+            break;
+        }
+        start = Some(index);
+    }
+    start
+}
 
 /// Returns the first of the `runs` that are merged with `rows`, and the number of rows in the result.
 pub fn plan_merge<R>(runs: &[R], rows_of: fn(&R) -> &Arc<SortedRows>, rows: &RecordBatch) -> (usize, usize) {
@@ -54,6 +80,19 @@ fn merge_start(sizes: &[usize]) -> Option<usize> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_lasting_and_rare_writes_are_a_trickle() {
+        let arrivals = [(0, 59_000), (1, 59_000), (0, 59_001), (70_000, 80_000)];
+        assert_eq!(arrivals.map(|earlier| is_trickle(earlier, 60_000)), [true, false, false, false]);
+    }
+
+    #[test]
+    fn trickle_is_merged_up_to_the_limit() {
+        let sizes = [TRICKLE_CELLS_MAX / 32 - 3, 1, 1];
+        let starts = [1, 2, TRICKLE_CELLS_MAX / 32].map(|rows| trickle_start(&sizes, rows, 32));
+        assert_eq!(starts, [Some(0), Some(1), None]);
+    }
 
     #[test]
     fn number_of_small_runs_is_bounded() {
