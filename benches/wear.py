@@ -119,7 +119,7 @@ class Overlay(Server):
         self.pid = int(self.node.state(name="pid"))
         urls = re.findall(r"http://\S+/device/ovl_\w+", self.node.run("device", "add", "purpleair", *SENSORS))
         self.urls = dict(zip(SENSORS, urls, strict=True))
-        token = (self.node.dir / "device.token").read_text().strip()
+        token = self.node.run("cluster", "token", "create", "--role", "append").strip()
         self.lines_url = f"http://{self.node.state(name='device_address')}/write?precision=s&p={token}"
         self.tls = ssl.create_default_context(cafile=self.node.dir / ".overlay/tls/ca.crt")
 

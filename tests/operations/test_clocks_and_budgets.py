@@ -84,6 +84,28 @@ def test_device_that_exceeds_every_budget_harms_no_other(node):
     assert "64 columns" in str(refusals(node, "shed")) and not refusals(node, "barn")
 
 
+def test_token_of_init_has_clocks_and_a_budget(request):
+    node = Cluster()
+    request.addfinalizer(lambda: node.call("down"))
+    node.run("init", "--host", "127.0.0.1", "--port", "0", "--device-port", "0")
+    url = f"http://{node.state(name='device_address')}/write?precision=s&p={(node.dir / 'device.token').read_text().strip()}"
+    now = int(time.time())
+    # Each value is the age of its reading in hours. One request is repeated.
+    for host, lead, ages in ("a", 2, [0, 1, 2]), ("b", 0, [1]), ("a", 2, [3]), ("a", 2, [0, 1, 2]):
+        lines = [f"air,host={host} pm25={age} {now + 3600 * (lead - age)}" for age in ages]
+        assert post(url, "\n".join(lines).encode(), {})[0] == 204
+    for fields in "_arrival=1", 'humidity="high"', ",".join(f"sample_{n}=1" for n in range(65)):
+        assert post(url, f"air,host=a {fields}".encode(), {})[0] == 400
+    errors = node.run("sql", f"SELECT round(({now} - extract(epoch FROM time)) / 3600 - pm25)::int AS hours FROM air")
+    assert errors.split()[1:] == ["0"] * 5
+
+
+@pytest.mark.parametrize("name, options, status", [("loader", [], 204), ("shared", ["--sensors"], 400), ("devices", [], 400)])
+def test_only_tokens_of_sensors_have_a_budget(node, name, options, status):
+    token = node.run("cluster", "token", "create", "--role", "append", "--table", f"of_{name}", "--name", name, *options)
+    assert write(node, token, [f"of_{name} " + ",".join(f"sample_{n}=1" for n in range(65))]) == status
+
+
 @contextlib.contextmanager
 def booted(node, offset):
     """Runs a node with a clock that is off by `offset`, and then cuts its power."""
@@ -118,3 +140,22 @@ def test_wrong_boot_clock_neither_moves_nor_deletes_readings():
         # The task that reports this has also examined the retention.
         wait_until(lambda: "fast" in problems(node, "clock"))
         assert hours_ahead(node, "park") == [[-72, None, None], [0, -72, None]]
+
+
+def test_paused_retention_resumes_only_if_the_clock_of_the_browser_agrees():
+    node = Cluster(linked_config("A", replicas=1))
+
+    def resume(time_s):
+        key = {"overlay-key": (node.dir / ".overlay/cluster.key").read_text().strip()}
+        return post(f"http://{node.state()}/api/v1/resume-retention/air?now_ms={int(time_s * 1000)}", b"", key)
+
+    with booted(node, "-30d"):
+        (node.dir / "air.csv").write_text(time.strftime("time,pm25\n%FT%TZ,1\n", time.gmtime(time.time() - 30 * DAY_S)))
+        node.run("import", node.dir / "air.csv")
+        node.run("table", "retain", "air", "7d")
+    with booted(node, "+0"):
+        wait_until(lambda: b"wrong clock" in resume(time.time() - 660)[1])
+        assert select(node, "SELECT count(*) AS n FROM air") == [{"n": 1}]
+        assert resume(time.time())[0] == 204
+        assert select(node, "SELECT count(*) AS n FROM air") == [{"n": 0}]
+        assert b"not paused" in resume(time.time())[1]

@@ -19,6 +19,8 @@ use crate::devices::DeviceGrant;
 pub const TOKENS_MAX: usize = 10_000;
 /// How long an expired token stays listed: 30 days.
 const EXPIRED_RETENTION_S: u64 = 30 * 86_400;
+/// The same for an invitation. It is short, because every person can create some, and must not fill the table.
+const EXPIRED_INVITATION_RETENTION_S: u64 = 86_400;
 
 /// The permission level of a token. Each level includes the ones before it, except that `Append` cannot read, and
 /// that `Write` cannot manage devices, pages and webhooks as `Caretaker` can.
@@ -28,7 +30,7 @@ pub enum AccessRole {
     Read,
     /// Adds rows and creates tables, but cannot read, change or remove anything that exists.
     Append,
-    /// Tends devices, sites, flags, calibrations, alerts and pages, but cannot change or remove readings.
+    /// Manages devices, sites, flags, calibrations, alerts and pages, but cannot change or remove readings.
     Caretaker,
     Write,
     Admin,
@@ -84,6 +86,9 @@ pub struct AccessToken {
     /// Set if the token is an invitation, or comes from one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub person: Option<Person>,
+    /// Whether sensors share the token. Its line protocol then gets the clock check and the budget of a gateway.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_for_sensors: bool,
 }
 
 /// The holder of a token. A person has one token for each browser.
@@ -108,6 +113,17 @@ pub enum InvitationError {
 }
 
 impl AccessToken {
+    /// Returns whether the token's readings get a clock check and a budget.
+    pub fn belongs_to_sensors(&self) -> bool {
+        // `overlay init` of 0.2.0 marked its token only by this name, to which a restore may add a part of the hash.
+        let has_old_name = match self.name.strip_prefix("devices-") {
+            Some(digits) => self.hash.get(..8) == Some(digits),
+            None => self.name == "devices",
+        };
+        let is_from_old_init = has_old_name && self.role == AccessRole::Append && !self.tables.is_unrestricted();
+        self.is_for_sensors || self.device.is_some() || is_from_old_init
+    }
+
     /// Returns the name of the person who holds the token, or is invited by it.
     pub fn person_name(&self) -> Option<&str> {
         self.person.as_ref().map(|person| person.name.as_str())
@@ -159,8 +175,10 @@ impl TokenTable {
         }
         // The newest token stands in for the clock, so that all replicas drop the same entries.
         let newest_s = self.tokens.values().map(|token| token.created_s).max().unwrap_or_default();
-        let cutoff_s = newest_s.saturating_sub(EXPIRED_RETENTION_S);
-        self.tokens.retain(|_, token| token.expires_s.is_none_or(|expires_s| expires_s >= cutoff_s));
+        self.tokens.retain(|_, token| {
+            let retention_s = if token.is_invitation() { EXPIRED_INVITATION_RETENTION_S } else { EXPIRED_RETENTION_S };
+            token.expires_s.is_none_or(|expires_s| expires_s >= newest_s.saturating_sub(retention_s))
+        });
         let hash = |token| xxh3_64(&serde_json::to_vec(token).expect("a token serializes"));
         let digest = self.tokens.values().map(hash).fold(0, u64::wrapping_add);
         std::mem::replace(&mut self.digest, digest) != digest
@@ -282,6 +300,7 @@ mod tests {
             tables: TableScope::default(),
             device: None,
             person: None,
+            is_for_sensors: false,
         }
     }
 
@@ -303,6 +322,8 @@ mod tests {
         assert_eq!(table.accepting_entries("1", "a", 9), Ok(entries));
         assert_eq!(table.accepting_entries("1", "b", 9), Err(InvitationError::Used));
         assert_eq!(table.accepting_entries("a", "b", 9), Err(InvitationError::Unknown));
+        table.merge([token(2, 11 + EXPIRED_INVITATION_RETENTION_S, None)]);
+        assert!(table.get("1").is_none() && table.get("a").is_some());
         assert_eq!(table.get("a").unwrap().invalid_state(u64::MAX), None);
     }
 

@@ -1,6 +1,6 @@
-//! Limits what one device takes of the things that all share: the columns of a table, the catalog and the disk.
+//! Limits one device's use of shared resources: the columns of a table, the catalog and the disk.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use overlay_core::table::COLUMNS_MAX;
@@ -19,6 +19,11 @@ pub const BURST_BYTES: u64 = 64 << 20;
 /// The bytes that it may write in a day: about two readings a second from a sensor, and 30 from a gateway.
 pub const SENSOR_DAILY_BYTES: u64 = 32 << 20;
 pub const GATEWAY_DAILY_BYTES: u64 = 512 << 20;
+/// The part of the burst that one site of a gateway may take, so that it cannot silence the others. It returns at the
+/// rate of a sensor.
+const SITE_BURST_BYTES: u64 = BURST_BYTES / 2;
+/// The number of sites whose bytes are counted at a time. Others count only for their gateway.
+const SITES_MAX: usize = 256;
 /// The size with which a row counts besides its values. It keeps a device below a table's limit on series in an hour.
 pub const ROW_OVERHEAD_BYTES: u64 = 128;
 
@@ -35,11 +40,13 @@ pub enum Excess {
          check its clock, and import history from files"
     )]
     Partitions,
-    #[error("the device may write {daily_mebibytes} MiB a day; send fewer or shorter readings")]
+    #[error(
+        "the device may write {daily_mebibytes} MiB a day; send fewer or shorter readings, and import history from files"
+    )]
     Bytes { daily_mebibytes: u64 },
 }
 
-/// The columns and the partitions that a device has taken. They are never given back.
+/// The columns and the partitions that a device has taken. They are never released.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Claims {
     /// The name of each column, and whether it is a tag.
@@ -48,7 +55,7 @@ pub struct Claims {
     partitions: BTreeSet<i64>,
 }
 
-/// The needs of one row.
+/// The resources that one row requires.
 #[derive(Debug, Default)]
 pub struct Cost<'a> {
     /// The columns that the table lacks, as in [`Claims`], and the number that it has.
@@ -57,6 +64,8 @@ pub struct Cost<'a> {
     /// The start of its time range, unless it is recent.
     pub old_partition: Option<i64>,
     pub bytes: u64,
+    /// The site, if it shares the budget with others.
+    pub site: Option<&'a str>,
 }
 
 /// The account of one device. Its bytes are a leaky bucket.
@@ -64,14 +73,16 @@ pub struct Cost<'a> {
 pub struct Budget {
     pub claims: Claims,
     used_bytes: u64,
+    site_bytes: BTreeMap<String, u64>,
     daily_bytes: u64,
     uptime_s: u64,
 }
 
 impl Budget {
-    /// Gives back the bytes of the time since the last call, at the rate of `daily_bytes`.
+    /// Drains the bucket for the time since the last call, at the rate of `daily_bytes`.
     pub fn advance(&mut self, uptime: Duration, daily_bytes: u64) {
-        self.refund(uptime.as_secs().saturating_sub(self.uptime_s) * daily_bytes / 86_400);
+        let elapsed_s = uptime.as_secs().saturating_sub(self.uptime_s);
+        self.drain(elapsed_s * daily_bytes / 86_400, elapsed_s * SENSOR_DAILY_BYTES / 86_400);
         self.uptime_s = uptime.as_secs();
         self.daily_bytes = daily_bytes;
     }
@@ -98,15 +109,32 @@ impl Budget {
         if self.used_bytes + cost.bytes > BURST_BYTES {
             return Err(Excess::Bytes { daily_mebibytes: self.daily_bytes >> 20 });
         }
+        if let Some(site) = cost.site
+            && (self.site_bytes.len() < SITES_MAX || self.site_bytes.contains_key(site))
+        {
+            let used_bytes = self.site_bytes.entry(site.to_owned()).or_default();
+            if *used_bytes + cost.bytes > SITE_BURST_BYTES {
+                return Err(Excess::Bytes { daily_mebibytes: SENSOR_DAILY_BYTES >> 20 });
+            }
+            *used_bytes += cost.bytes;
+        }
         columns.extend(added);
         partitions.extend(cost.old_partition);
         self.used_bytes += cost.bytes;
         Ok(())
     }
 
-    /// Gives back bytes, such as those of a write that has failed.
+    /// Gives back the bytes of a write that has failed, to every site.
     pub fn refund(&mut self, bytes: u64) {
+        self.drain(bytes, bytes);
+    }
+
+    fn drain(&mut self, bytes: u64, bytes_per_site: u64) {
         self.used_bytes = self.used_bytes.saturating_sub(bytes);
+        self.site_bytes.retain(|_, used_bytes| {
+            *used_bytes = used_bytes.saturating_sub(bytes_per_site);
+            *used_bytes > 0
+        });
     }
 }
 
@@ -128,6 +156,20 @@ mod tests {
         }
         assert_eq!(budget.charge(&column("a", 0)), Err(Excess::Columns));
         budget.charge(&Cost::default()).unwrap();
+    }
+
+    #[test]
+    fn one_site_leaves_bytes_for_the_others() {
+        let mut budget = Budget::default();
+        budget.charge(&Cost { bytes: SITE_BURST_BYTES, site: Some("0"), ..Cost::default() }).unwrap();
+        for number in 0..=SITES_MAX {
+            let site = number.to_string();
+            let cost = Cost { bytes: 1, site: Some(site.as_str()), ..Cost::default() };
+            assert_eq!(budget.charge(&cost).is_ok(), number > 0);
+        }
+        assert_eq!(budget.site_bytes.len(), SITES_MAX);
+        budget.advance(Duration::from_secs(86_400), GATEWAY_DAILY_BYTES);
+        assert!(budget.site_bytes.is_empty());
     }
 
     #[test]

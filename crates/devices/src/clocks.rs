@@ -9,12 +9,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-const MINUTE_NS: u64 = 60_000_000_000;
-/// The difference up to which two clocks agree. The views of the present air allow the same lead.
-const TOLERANCE_NS: u64 = 10 * MINUTE_NS;
-/// A delay that varies by at most [`JITTER_NS`] for this long is that of a clock. A backlog catches up instead.
-const STEADY_TIME: Duration = Duration::from_secs(300);
-const JITTER_NS: u64 = MINUTE_NS;
+use crate::lead::{JITTER_NS, Lead, LeadTracker, MINUTE_NS, STEADY_TIME, TOLERANCE_NS};
+
 /// The time that a machine gets to reach a time server. Weak evidence against its clock counts only for this long.
 pub const SETTLING_TIME: Duration = Duration::from_secs(3600);
 /// The time after its last message for which a clock counts.
@@ -51,6 +47,9 @@ pub struct Now {
 pub struct StoredClocks {
     /// The device and the site of each clock that was right.
     right: BTreeSet<(String, String)>,
+    /// The same of each fast clock, with its lead.
+    #[serde(default)]
+    fast: Vec<(String, String, Lead)>,
     /// The start of the last hour in which the node's clock was trusted.
     trusted_ns: Option<i64>,
 }
@@ -88,8 +87,10 @@ pub enum Delivery {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Correction {
     None,
-    /// The device's clock is wrong by this offset.
+    /// The device's clock is wrong by this offset, if the newest reading was taken just now.
     Device(i64),
+    /// The device's clock is fast, also in readings that are not ahead of their arrival.
+    Fast(Lead),
     /// The readings have the time of their arrival, to which this offset must be added.
     Node(i64),
 }
@@ -100,6 +101,10 @@ struct Clock {
     is_reference: bool,
     state: State,
     run: Option<Run>,
+    tracker: LeadTracker,
+    /// Whether the lead was measured since the node's clock was last set.
+    is_lead_new: bool,
+    last_stated_ns: Option<i64>,
 }
 
 #[derive(Clone, Copy, Default, PartialEq)]
@@ -131,15 +136,25 @@ fn is_ahead(a_ns: i64, b_ns: i64) -> bool {
 }
 
 impl Correction {
+    /// Extends a lead that the newest time of a message has revealed to the message's other times.
+    pub fn extended_to(self, times_ns: impl Iterator<Item = i64>) -> Correction {
+        match self {
+            Correction::Device(offset_ns) if offset_ns > 0 => {
+                Correction::Fast(Lead::within(offset_ns, times_ns.collect()))
+            }
+            _ => self,
+        }
+    }
+
     /// Returns the time at which a reading is stored.
     pub fn apply(self, time_ns: i64, arrival_ns: i64) -> i64 {
         match self {
-            // One absurd time must not move the other readings of its request.
-            Correction::Device(offset_ns) if offset_ns < 0 || is_ahead(time_ns, arrival_ns) => {
-                time_ns.saturating_sub(offset_ns)
+            Correction::Device(offset_ns) => time_ns.saturating_sub(offset_ns),
+            Correction::Fast(lead) if time_ns >= lead.from_ns || is_ahead(time_ns, arrival_ns) => {
+                time_ns.saturating_sub(lead.offset_ns)
             }
             Correction::Node(offset_ns) => time_ns.saturating_add(offset_ns),
-            Correction::None | Correction::Device(_) => time_ns,
+            Correction::None | Correction::Fast(_) => time_ns,
         }
     }
 }
@@ -159,6 +174,9 @@ impl Clocks {
         for (device, site) in stored.right {
             clocks.clocks.entry(device).or_default().insert(site, Clock::new(true));
         }
+        for (device, site, lead) in stored.fast {
+            clocks.clocks.entry(device).or_default().entry(site).or_default().tracker.lead = Some(lead);
+        }
         clocks.judge();
         clocks
     }
@@ -166,7 +184,13 @@ impl Clocks {
     /// Returns the state to store.
     pub fn stored(&self) -> StoredClocks {
         let right = self.iter().filter(|(_, _, clock)| clock.was_right);
+        let mut fast = Vec::new();
+        // A lead over an unconfirmed clock may be the node's error, which the next start need not have.
+        for (device, site, clock) in self.iter().filter(|(_, _, clock)| !clock.is_lead_new || self.is_confirmed()) {
+            fast.extend(clock.tracker.lead.map(|lead| (device.to_owned(), site.to_owned(), lead)));
+        }
         StoredClocks {
+            fast,
             right: right.map(|(device, site, _)| (device.to_owned(), site.to_owned())).collect(),
             trusted_ns: self.trusted_ns.map(|time_ns| time_ns - time_ns % (60 * MINUTE_NS as i64)),
         }
@@ -181,7 +205,9 @@ impl Clocks {
             self.set_at = now.uptime;
             self.started_early = false;
             for clock in self.clocks.values_mut().flat_map(BTreeMap::values_mut) {
-                *clock = Clock::new(clock.was_right);
+                // A lead that was measured against the replaced time is void. One from before the start still holds.
+                let tracker = if clock.is_lead_new { LeadTracker::default() } else { clock.tracker };
+                *clock = Clock { tracker, ..Clock::new(clock.was_right) };
             }
         }
         if was_set || self.error.is_some() {
@@ -192,7 +218,10 @@ impl Clocks {
     /// Learns from a message, and returns the correction of its times.
     pub fn observe(&mut self, device: &str, site: &str, sample: Sample) -> Correction {
         let correction = match (sample.stated_ns, self.error) {
-            (Some(stated_ns), _) => self.compare(device, site, stated_ns.saturating_sub(sample.arrival_ns), sample),
+            (Some(stated_ns), _) => match self.known_lead(device, site, stated_ns, sample) {
+                Some(lead) => Correction::Fast(lead),
+                None => self.compare(device, site, stated_ns, sample),
+            },
             // One device must not move the readings of others.
             (None, Some(NodeError { offset_ns, devices: 2.. })) => Correction::Node(offset_ns - offset_ns % 1000),
             (None, _) => Correction::None,
@@ -218,6 +247,15 @@ impl Clocks {
         self.trusted_ns.is_none() || self.is_confirmed()
     }
 
+    /// Returns the present Unix time in milliseconds if two devices agree with it. One may be a program on this machine.
+    pub fn corroborated_ms(&self) -> Option<u64> {
+        let agreeing = self.clocks.values().filter(|sites| sites.values().any(|clock| clock.state == State::Agrees));
+        if self.error.is_some() || agreeing.count() < 2 {
+            return None;
+        }
+        u64::try_from(self.now.unix_ns / 1_000_000).ok()
+    }
+
     /// Returns whether the node has run for [`SETTLING_TIME`] since its clock was set.
     pub fn is_settled(&self) -> bool {
         self.now.uptime.saturating_sub(self.set_at) >= SETTLING_TIME
@@ -240,6 +278,10 @@ impl Clocks {
     pub fn retain(&mut self, exists: impl Fn(&str) -> bool) {
         self.clocks.retain(|device, _| exists(device));
         let uptime = self.now.uptime;
+        // Sites that are gone must not keep new ones out for good.
+        for sites in self.clocks.values_mut().filter(|sites| sites.len() >= CLOCKS_PER_DEVICE_MAX) {
+            sites.retain(|_, clock| uptime < clock.run.map_or(self.set_at, |run| run.last) + EVIDENCE_TIME);
+        }
         for clock in self.clocks.values_mut().flat_map(BTreeMap::values_mut) {
             if clock.run.is_some_and(|run| uptime.saturating_sub(run.last) >= EVIDENCE_TIME) {
                 clock.state = State::Unknown;
@@ -248,8 +290,28 @@ impl Clocks {
         self.judge();
     }
 
-    fn compare(&mut self, device: &str, site: &str, offset_ns: i64, sample: Sample) -> Correction {
+    /// Returns the lead that earlier messages have shown, if it applies to this one.
+    fn known_lead(&mut self, device: &str, site: &str, stated_ns: i64, sample: Sample) -> Option<Lead> {
+        let offset_ns = stated_ns.saturating_sub(sample.arrival_ns);
+        let clock = self.clocks.get_mut(device)?.get_mut(site)?;
+        let lead = match sample.delivery {
+            // The clock has stopped, so its lead would give all readings the same time.
+            Delivery::Immediate if clock.last_stated_ns == Some(stated_ns) && is_ahead(offset_ns, 0) => return None,
+            Delivery::Immediate | Delivery::Buffered => clock.tracker.follow(stated_ns, offset_ns)?,
+            Delivery::Replayed => clock.tracker.lead?,
+        };
+        if self.error.is_some() || !lead.explains(stated_ns, offset_ns) {
+            return None;
+        }
+        clock.last_stated_ns = Some(stated_ns);
+        clock.was_right = false;
+        clock.record(lead.offset_ns, self.now.uptime);
+        Some(lead)
+    }
+
+    fn compare(&mut self, device: &str, site: &str, stated_ns: i64, sample: Sample) -> Correction {
         let now = self.now;
+        let offset_ns = stated_ns.saturating_sub(sample.arrival_ns);
         let mut differs = is_ahead(offset_ns, 0);
         // A backlog passes through every offset up to the true one. The node's clock may also have been set meanwhile.
         let is_evidence = (differs || sample.delivery != Delivery::Replayed) && agree(sample.arrival_ns, now.unix_ns);
@@ -262,10 +324,16 @@ impl Clocks {
             }
             differs = matches!(state, State::Differs { .. });
             let is_right = if differs { self.is_node_to_blame(offset_ns) } else { self.error.is_none() };
+            let shows_lead = is_ahead(offset_ns, 0) && self.error.is_none() && sample.delivery != Delivery::Replayed;
             if state != State::Unknown
                 && let Some(clock) = self.clock_mut(device, site)
             {
                 clock.was_right = is_right;
+                clock.last_stated_ns = Some(stated_ns);
+                if shows_lead {
+                    clock.tracker.raise(stated_ns, offset_ns);
+                    clock.is_lead_new = true;
+                }
             }
         }
         let is_late = match sample.delivery {

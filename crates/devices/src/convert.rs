@@ -59,9 +59,9 @@ impl Mapping {
 }
 
 impl Readings<'_> {
-    /// Returns the newest time that the message states, in Unix nanoseconds.
-    pub fn newest_ns(&self) -> Option<i64> {
-        self.entries.iter().filter_map(|entries| entries.time_ns).max()
+    /// Returns the times that the message states, in Unix nanoseconds.
+    pub fn times_ns(&self) -> impl Iterator<Item = i64> {
+        self.entries.iter().filter_map(|entries| entries.time_ns)
     }
 
     /// Returns whether the message lists readings that the device has stored.

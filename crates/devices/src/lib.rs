@@ -7,6 +7,7 @@
 //! - `convert` writes the bound values as lines.
 //! - [`declare`] gives the columns their parameters and checks.
 //! - [`clocks`] decides whether a device or the node has the wrong time, and [`budget`] limits what a device writes.
+//! - `lead` remembers the error of a fast clock.
 //!
 //! Invariant: a message has one site, and chooses neither its table nor the names of its columns.
 //!
@@ -26,11 +27,13 @@ pub mod clocks;
 mod convert;
 pub mod declare;
 pub mod instrument;
+mod lead;
 mod mapping;
 mod message;
 pub mod registry;
 
 pub use convert::{Readings, SITE_BYTES_MAX};
+pub use lead::Lead;
 pub use mapping::{Column, Columns, Mapping, MappingError, NUMBER_COLUMNS, Placement};
 pub use message::{BODY_BYTES_MAX, Message, MessageError};
 pub use overlay_core::declaration::STATUS_COLUMN;
@@ -48,7 +51,7 @@ const POSITION_COLUMNS: [&str; 2] = ["latitude", "longitude"];
 /// Holds the numbers that have no column, as a JSON object. A column for each would let one device fill a shared table.
 const OTHER_COLUMN: &str = "other_values";
 /// Holds the numbers of a reading of unknown age, as a JSON object. No view reads it.
-const UNDATED_COLUMN: &str = "_undated";
+pub const UNDATED_COLUMN: &str = "_undated";
 /// Holds the site that a gateway has named, if a token for one site has replaced it. It tells merged devices apart.
 const SENDER_COLUMN: &str = "sender";
 /// The standard column that needs EPA's correction, as do its channels.

@@ -157,7 +157,8 @@ fn create(
             (ADMIN_TOKEN_FILE, "admin", AccessRole::Admin, TableScope::default()),
             (DEVICE_TOKEN_FILE, "devices", AccessRole::Append, tables.clone()),
         ] {
-            let (secret, token) = token::generate(Some(name.to_owned()), DEFAULT_TEAM, role, tables, None)?;
+            let (secret, mut token) = token::generate(Some(name.to_owned()), DEFAULT_TEAM, role, tables, None)?;
+            token.is_for_sensors = file == DEVICE_TOKEN_FILE;
             let created = client.call_leader(|node| node.members().create_access_token(token.clone())).await;
             created.map_err(|failure| CliError::from_failure(&failure, client.address()))?;
             write_secret(file, &secret).map_err(|error| write_error(file, &error))?;

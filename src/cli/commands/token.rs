@@ -26,7 +26,7 @@ pub enum TokenCommand {
     /// Create a token and print its secret, which cannot be shown again
     #[command(after_help = "Examples:
   overlay cluster token create --team green --role read --expires 30d
-  overlay cluster token create --role append --table readings --name logger")]
+  overlay cluster token create --role append --table readings --sensors --name logger")]
     Create {
         /// The team that is billed for the token's requests [default: the only team]
         #[arg(long)]
@@ -37,6 +37,9 @@ pub enum TokenCommand {
         /// Restrict the token to these tables and views, which excludes administration [default: all tables]
         #[arg(long = "table", alias = "tables", value_name = "NAME", value_delimiter = ',')]
         tables: Vec<String>,
+        /// Check the clocks of the token's line protocol, and give it a budget; omit this to load history or forecasts
+        #[arg(long, requires = "tables")]
+        sensors: bool,
         /// Lifetime, such as 12h or 30d [default: unlimited]
         #[arg(long, value_name = "DURATION", value_parser = parse_lifetime)]
         expires: Option<Duration>,
@@ -58,10 +61,11 @@ pub enum TokenCommand {
 /// Runs the command on the Leader.
 pub fn run(global_args: &GlobalArgs, command: TokenCommand) -> Result<Exit, CliError> {
     match command {
-        TokenCommand::Create { team, role, tables, expires, name } => {
+        TokenCommand::Create { team, role, tables, sensors, expires, name } => {
             let tables = TableScope::new(tables).map_err(|message| CliError::new(Exit::USAGE, message))?;
             let team = team.map_or_else(|| only_team(global_args), Ok)?;
-            let (secret, token) = generate(name, &team, role, tables, expires)?;
+            let (secret, mut token) = generate(name, &team, role, tables, expires)?;
+            token.is_for_sensors = sensors;
             call_members(global_args, async |members| members.create_access_token(token.clone()).await)?;
             println!("{secret}");
             eprintln!("created the {role} token {} for team {team}; its secret cannot be shown again", token.name);
@@ -114,6 +118,7 @@ pub(super) fn generate(
             tables,
             device: None,
             person: None,
+            is_for_sensors: false,
         },
     ))
 }

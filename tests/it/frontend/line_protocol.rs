@@ -75,6 +75,7 @@ impl Fixture {
             tables: TableScope::new(tables.iter().map(|table| (*table).to_owned()).collect()).unwrap(),
             device: None,
             person: None,
+            is_for_sensors: false,
         };
         let created = self.cluster.client().node().members().create_access_token(token).await;
         created.map(|_| secret).map_err(|failure| failure.reason)

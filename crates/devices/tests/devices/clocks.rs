@@ -68,11 +68,43 @@ fn only_a_lead_or_a_steady_delay_is_a_wrong_clock() {
         (Delivery::Replayed, 2, [-300; 4], -300, 0),
         (Delivery::Immediate, 2, [-300, -290, -280, -270], -270, 0),
         (Delivery::Immediate, 2, [-300, -302, -304, -306], -306, 0),
+        // A fast clock stops, is set back, sends its backlog in reverse, or was wrong only once.
+        (Delivery::Immediate, 2, [120, 118, 116, 114], 0, 1),
+        (Delivery::Buffered, 3, [120, 60, 60, 60], 0, 1),
+        (Delivery::Buffered, 3, [120, -3, -5, -3], -3, 0),
+        (Delivery::Buffered, 0, [120, 80, 40, 0], -120, 1),
+        (Delivery::Buffered, 2, [0, 0, 9000, -3], -3, 0),
         (Delivery::Immediate, 60, [-61; 4], -61, 0),
     ] {
         let mut node = Node { delivery, ..Node::restarted(&[], 0) };
         assert_eq!(node.series(interval, leads), stored, "{delivery:?} {leads:?}");
         assert_eq!(node.verdict(), (None, wrong), "{delivery:?} {leads:?}");
+    }
+}
+
+#[test]
+fn backlog_of_a_fast_clock_keeps_its_age_after_a_restart() {
+    for delivery in [Delivery::Immediate, Delivery::Buffered, Delivery::Replayed] {
+        let mut node = Node::restarted(&[], 0);
+        node.send("a", Some(120));
+        assert_eq!(node.clocks.stored(), StoredClocks::default(), "the node's own clock is unconfirmed");
+        node.wait(60);
+        node.clocks = Clocks::new(node.clocks.stored(), node.now);
+        node.now.unix_ns += 300 * MINUTE_NS;
+        node.wait(0);
+        node.delivery = delivery;
+        for age in (0..300).rev() {
+            assert_eq!((node.send("a", Some(120 - age)), node.verdict()), (-age, (None, 1)), "{delivery:?}");
+        }
+    }
+}
+
+#[test]
+fn new_lead_moves_a_whole_message_unless_the_clock_has_jumped() {
+    for (stated, stored) in [([-60, 0, 60, 120], [-180, -120, -60, 0]), ([-6, -4, 118, 120], [-6, -4, -2, 0])] {
+        let times_ns = stated.map(|minutes: i64| minutes * MINUTE_NS);
+        let correction = Correction::Device(120 * MINUTE_NS).extended_to(times_ns.into_iter());
+        assert_eq!(times_ns.map(|time_ns| correction.apply(time_ns, 0) / MINUTE_NS), stored);
     }
 }
 
@@ -127,4 +159,8 @@ fn clocks_beyond_the_limits_are_corrected_but_not_remembered() {
         }
         assert_eq!(clocks.wrong_clocks().len(), CLOCKS_MAX.min(device * CLOCKS_PER_DEVICE_MAX));
     }
+    clocks.advance(Now { unix_ns: ARRIVAL_NS + 1440 * MINUTE_NS, uptime: Duration::from_secs(86_400) });
+    clocks.retain(|_| true);
+    clocks.observe("1", "new", Sample { arrival_ns: ARRIVAL_NS + 1440 * MINUTE_NS, ..sample });
+    assert_eq!(clocks.wrong_clocks().len(), 1);
 }

@@ -1,4 +1,4 @@
-//! Tells the messages that a broker has queued during an outage from present ones. MQTT 3.1.1 does not mark them.
+//! Detects the messages that a broker has queued during an outage. MQTT 3.1.1 does not mark them.
 //!
 //! A broker sends its queue as fast as it is acknowledged, so the queue is empty once the subscriber has had to wait.
 
@@ -17,11 +17,13 @@ const OUTAGE_MAX: Duration = Duration::from_secs(300);
 /// The progress of one subscription, across its connections.
 #[derive(Default)]
 pub struct Backlog {
-    /// When the broker began to send its queue, unless that has ended.
+    /// The time at which the broker began to send its queue, unless that has ended.
     started: Option<Instant>,
     waits: Duration,
-    /// When the queue was last known to be empty.
+    /// The time at which the queue was last known to be empty.
     empty_at: Option<Instant>,
+    /// The Unix time of the session's last packet. Unlike an `Instant`, it advances while the machine sleeps.
+    heard_at: Option<Duration>,
 }
 
 impl Backlog {
@@ -29,6 +31,9 @@ impl Backlog {
     pub fn connect(&mut self, is_resumed: bool, now: Instant) {
         self.started = is_resumed.then_some(now);
         self.waits = Duration::ZERO;
+        if !is_resumed {
+            self.heard_at = None;
+        }
     }
 
     /// Records that a packet has arrived, after a `wait` during which all earlier messages were acknowledged.
@@ -40,6 +45,15 @@ impl Backlog {
         }
     }
 
+    /// Starts a backlog if the packet that was just received ends a long silence. A broker answers pings, so this
+    /// machine has then slept or hung, even if the connection still seems open.
+    pub fn check_silence(&mut self, unix_time: Duration, now: Instant) {
+        if self.heard_at.is_some_and(|heard_at| unix_time.saturating_sub(heard_at) > OUTAGE_MAX) {
+            *self = Backlog { started: Some(now), ..Backlog::default() };
+        }
+        self.heard_at = Some(unix_time);
+    }
+
     /// Returns whether the message that has just arrived may be old.
     pub fn may_be_old(&self, now: Instant) -> bool {
         self.started.is_some() && self.empty_at.is_none_or(|empty_at| now - empty_at > OUTAGE_MAX)
@@ -49,6 +63,17 @@ impl Backlog {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn backlog_follows_a_sleep_of_the_machine() {
+        let now = Instant::now();
+        let mut backlog = Backlog::default();
+        for (outages, is_old) in [(1, false), (2, false), (4, true), (4, false)] {
+            backlog.receive(PAUSE, now);
+            backlog.check_silence(OUTAGE_MAX * outages, now);
+            assert_eq!(backlog.may_be_old(now), is_old);
+        }
+    }
 
     #[test]
     fn backlog_follows_a_long_outage_and_always_ends() {

@@ -51,7 +51,7 @@ struct Session<'a> {
     source: &'a Source,
     peer: Peer,
     backlog: &'a mut Backlog,
-    /// Since when the other end has had nothing to wait for. It is unset until its first packet, which may be slow.
+    /// The time since which the peer has awaited no response. It is unset until its first packet, which may be slow.
     idle_since: Option<Instant>,
     waiting: Batch,
     last_activity: Instant,
@@ -153,6 +153,9 @@ impl Session<'_> {
     fn end_wait(&mut self) {
         let wait = self.idle_since.take().map_or(Duration::ZERO, |since| since.elapsed());
         self.backlog.receive(wait, Instant::now());
+        if self.peer == Peer::Broker {
+            self.backlog.check_silence(self.source.now(), Instant::now());
+        }
     }
 
     fn handle(&mut self, packet: Packet) {

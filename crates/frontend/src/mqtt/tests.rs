@@ -151,6 +151,7 @@ fn token() -> AccessToken {
         expires_s: None,
         tables: Default::default(),
         person: None,
+        is_for_sensors: false,
         device: Some(DeviceGrant { table: "air".into(), site: None, mapping: Some("tasmota".into()) }),
     }
 }

@@ -1,11 +1,12 @@
 //! Invites, lists and removes people on the Leader.
 //!
-//! A person is the tokens that carry their name. An invitation is such a token that authenticates nothing. Accepting it
+//! Each token of a person has their name. An invitation is such a token that authenticates no request. Accepting it
 //! revokes it and adds a real token in one change, whose secret is revealed only once that change is durable.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
+use overlay_air_quality::monitoring::alert_text::duration;
 use overlay_cluster::tokens::{AccessRole, AccessToken, InvitationError, Person};
 use overlay_core::Team;
 use overlay_core::api::failure::Failure;
@@ -25,7 +26,7 @@ const LIFETIME_S_DEFAULT: u64 = 7 * 86_400;
 /// The lifetime of a link for another device of the caller, who has that device at hand.
 const OWN_LIFETIME_S: u64 = 3600;
 const NAME_CHARACTERS: RangeInclusive<usize> = 1..=64;
-/// The maximum number of a person's sign-ins and unused invitations, so that nobody can fill the table of tokens.
+/// The maximum number of a person's sign-ins and open invitations, so that one person cannot fill the token table.
 const PERSON_TOKENS_MAX: usize = 100;
 
 /// Applies the requests about people.
@@ -69,7 +70,7 @@ impl People {
     }
 }
 
-/// Fails unless the invitation is open in this node's replica, so that strangers cause no work on the Leader.
+/// Fails unless the invitation is open in this node's replica, so that invalid codes cause no work on the Leader.
 pub fn check_invitation(node: &NodeContext, hash: &str) -> Result<(), Failure> {
     let now_s = os::unix_time().as_secs();
     node.membership.tokens().table().read().open_invitation(hash, now_s).map(drop).map_err(refusal)
@@ -117,13 +118,13 @@ async fn invite(
     }
     let lifetime_s = new.lifetime_s.unwrap_or(LIFETIME_S_DEFAULT);
     if !LIFETIME_S.contains(&lifetime_s) {
-        return Err(invalid(format!("the link would work for {lifetime_s} s; choose from 1 s to 30 days")));
+        return Err(invalid(format!("the link would work for {}; choose from 1 s to 30 days", duration(lifetime_s))));
     }
     let hash = token_hash(checked_digits(&code)?);
     let created_s = os::unix_time().as_secs();
     let mut others = tokens_of(node, name);
-    others.retain(|token| !token.is_revoked && token.hash != hash);
-    if others.iter().any(|token| token.role != new.role && token.invalid_state(created_s).is_none()) {
+    others.retain(|token| token.invalid_state(created_s).is_none() && token.hash != hash);
+    if others.iter().any(|token| token.role != new.role) {
         return Err(invalid(format!("{name} already has another role; remove {name} first, or use another name")));
     }
     if others.len() >= PERSON_TOKENS_MAX {
@@ -146,6 +147,7 @@ async fn invite(
         tables: TableScope::default(),
         device: None,
         person: Some(Person { name: name.to_owned(), is_invitation: true }),
+        is_for_sensors: false,
     };
     caller.audit(&format!("invite {} as {}", token.name, token.role));
     token_requests::create(node, token).await?;
@@ -166,7 +168,7 @@ async fn accept(node: &NodeContext, hash: &str, digits: &str) -> Result<PeopleRe
 async fn remove(node: &NodeContext, name: &str, caller: &Principal) -> Result<PeopleReply, Failure> {
     let mut tokens = tokens_of(node, name);
     if tokens.is_empty() {
-        return Err(invalid(format!("nobody is named \"{name:.64}\"; see `overlay invite`")));
+        return Err(invalid(format!("no person is named \"{name:.64}\"; see `overlay invite`")));
     }
     caller.audit(&format!("remove the person {name}"));
     // An owner who has lost a phone signs out everywhere else, and is not locked out.

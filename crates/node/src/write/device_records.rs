@@ -19,7 +19,7 @@ const FILE: &str = "devices.json";
 /// The file is written at once this many times, and then once in [`STORE_INTERVAL`], so that no device can wear the disk.
 const PROMPT_STORES_MAX: u32 = 64;
 const STORE_INTERVAL: Duration = Duration::from_secs(600);
-/// How long an exceeded budget is reported after its last refusal.
+/// The time for which an exceeded budget is reported after its last refusal.
 const REPORT_TIME: Duration = Duration::from_secs(24 * 3600);
 /// The number of digits of a token's hash that identify its device.
 const DEVICE_DIGITS: usize = 12;
@@ -28,7 +28,7 @@ const NODE_REMEDY: &str = "Connect the machine to the internet and turn on its a
     `timedatectl set-ntp true`). If its time is right, correct the sensors' clocks.";
 const DEVICE_REMEDY: &str = "Restart the sensor, and check its time zone and that it can reach a time server. If its \
     time is right, correct the clock of the machine that runs Overlay.";
-const BUDGET_REMEDY: &str = "Correct the device's settings. For a new budget, remove the device and add it again.";
+const BUDGET_REMEDY: &str = "Correct the device's settings. For a new budget, add it as a new device.";
 
 /// The records of all devices, by [`device_id`].
 pub struct DeviceRecords {
@@ -137,7 +137,7 @@ impl DeviceRecords {
     /// Forgets removed devices, raises and clears the problems, and stores the records.
     pub fn check(&self) {
         let mut tokens = self.node.membership.tokens().table().read().to_vec();
-        tokens.retain(|token| token.device.is_some() && !token.is_revoked);
+        tokens.retain(|token| token.belongs_to_sensors() && !token.is_revoked);
         let names = BTreeMap::from_iter(tokens.into_iter().map(|token| (device_id(&token), token.name)));
         self.clocks().retain(|device| names.contains_key(device));
         self.accounts.lock().retain(|device, _| names.contains_key(device));
@@ -164,8 +164,8 @@ impl DeviceRecords {
         for (table, _) in catalog.iter().filter(|_| self.node.membership.is_leader()) {
             let Some(period) = catalog.entry(table).and_then(|entry| entry.paused_retention()) else { continue };
             let message = format!("Old rows of {table} are no longer deleted, because the clock has jumped ahead.");
-            let remedy =
-                format!("Check the machine's clock. If it is right, run `overlay table retain {table} {period}`.");
+            let remedy = format!("To keep only the last {period} again, choose Resume in the console's Settings.");
+            // The console finds the table by this subject.
             findings.insert((ProblemKind::Clock, format!("retention of {table}")), (message, remedy));
         }
         let clocks = self.clocks();

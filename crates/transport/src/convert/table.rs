@@ -190,7 +190,9 @@ representation!(AccessRole as String, |role| role.to_string(), |name| name.parse
 message! { Person as wire::Person { name, is_invitation } }
 message! { DeviceGrant as wire::DeviceGrant { table, site, mapping } }
 message! {
-    AccessToken as wire::AccessToken { hash, name, team, role, created_s, expires_s, is_revoked, tables, device, person }
+    AccessToken as wire::AccessToken {
+        hash, name, team, role, created_s, expires_s, is_revoked, tables, device, person, is_for_sensors
+    }
     checked by check_hash
 }
 
@@ -342,6 +344,7 @@ pub(crate) fn edit_to_wire(name: &str, edit: TableEdit, change: ChangeId) -> wir
         TableEdit::Purge => Edit::Purge(true),
         TableEdit::Rename(to) => Edit::Rename(to),
         TableEdit::MergeEarlier(source) => Edit::MergeEarlier(source),
+        TableEdit::MarkLost(losses) => Edit::MarkLost(wire::TableLosses { losses: losses.into_wire() }),
         TableEdit::Retain(retention) => Edit::RetentionHours(retention.into_wire()),
         TableEdit::Create(schema) => Edit::Create(schema.into_wire()),
         TableEdit::Declare(declaration) => Edit::Declare(declaration.map(|new| new.to_json()).unwrap_or_default()),
@@ -367,6 +370,7 @@ pub(crate) fn edit_from_wire(request: wire::TableEditRequest) -> Result<(String,
         Edit::Purge(_) => TableEdit::Purge,
         Edit::Rename(to) => TableEdit::Rename(to),
         Edit::MergeEarlier(source) => TableEdit::MergeEarlier(source),
+        Edit::MarkLost(wire::TableLosses { losses }) => TableEdit::MarkLost(Wire::from_wire(losses)?),
         Edit::RetentionHours(hours) => TableEdit::Retain(Wire::from_wire(hours)?),
         Edit::Create(schema) => TableEdit::Create(Wire::from_wire(schema)?),
         Edit::Declare(json) if json.is_empty() => TableEdit::Declare(None),

@@ -123,7 +123,7 @@ function NoTables() {
           <dt>To collect readings from sensors</dt>
           <dd>
             Have them send InfluxDB line protocol to <code>{location.origin}/write</code>, with a token from{" "}
-            <code>overlay cluster token create --role append</code>. The first reading creates the table.
+            <code>overlay device add line-protocol NAME</code>. The first reading creates the table.
           </dd>
         </dl>
       </Empty>

@@ -142,6 +142,7 @@ impl DeviceManager {
             tables: TableScope::new(vec![grant.table.clone()]).map_err(invalid)?,
             device: Some(grant.clone()),
             person: None,
+            is_for_sensors: false,
         };
         let stored = new.mapping.clone().map(|toml| StoredMapping { toml });
         let is_rival = |other: &AccessToken| other.hash != token.hash && object_name(&other.name) == object_name(name);

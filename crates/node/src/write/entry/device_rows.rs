@@ -2,6 +2,7 @@
 //!
 //! The rows have the form of [`overlay_columnar::line_protocol::TableRows`].
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -14,7 +15,7 @@ use overlay_core::lengths::to_u32;
 use overlay_core::table::{COLUMNS_MAX, Granularity};
 use overlay_devices::budget::{Budget, Cost, Excess, RECENT_DAYS, ROW_OVERHEAD_BYTES};
 use overlay_devices::clocks::{Correction, agree};
-use overlay_devices::{ARRIVAL_COLUMN, DEVICE_TIME_COLUMN, NUMBER_COLUMNS, SITE_TAG, TEXT_COLUMNS};
+use overlay_devices::{ARRIVAL_COLUMN, DEVICE_TIME_COLUMN, NUMBER_COLUMNS, SITE_BYTES_MAX, SITE_TAG, TEXT_COLUMNS};
 
 use crate::write::live::targets::{Targets, is_tag};
 
@@ -50,14 +51,34 @@ pub fn rows_by_site(rows: &RecordBatch) -> BTreeMap<&str, Vec<usize>> {
     by_site
 }
 
+/// Returns the name of the sensor that has taken a row: its site, or else the values of all its tags.
+pub fn sensor_of(rows: &RecordBatch, row: usize) -> Cow<'_, str> {
+    if let Some(sites) = rows.column_by_name(SITE_TAG)
+        && sites.is_valid(row)
+        && let Some(site) = text(sites, row)
+    {
+        return Cow::Borrowed(site);
+    }
+    let mut tags = BTreeMap::new();
+    for (field, values) in rows.schema_ref().fields().iter().zip(rows.columns()) {
+        if is_tag(field) {
+            tags.extend(text(values, row).map(|value| (field.name(), value)));
+        }
+    }
+    Cow::Owned(Vec::from_iter(tags.into_values()).join(","))
+}
+
 /// Applies one of `datings` to each row, and records the arrival and the device's time where they differ from its time.
 pub fn date(rows: &RecordBatch, datings: &[Dating], table: Option<&TableSchema>) -> Result<RecordBatch, ArrowError> {
     let mut times = Vec::new();
     let mut arrivals = Vec::new();
     let mut device_times = Vec::new();
     for (&stated_ns, &Dating { arrival_ns, correction }) in times_ns(rows).iter().zip(datings) {
-        let time_ns = correction.apply(stated_ns, arrival_ns);
-        let is_replaced = time_ns != stated_ns && matches!(correction, Correction::Device(_));
+        let blames_device = matches!(correction, Correction::Device(_) | Correction::Fast(_));
+        // A message may mix readings that have a time with one that has only its arrival.
+        let is_untimed = stated_ns == arrival_ns;
+        let time_ns = if blames_device && is_untimed { arrival_ns } else { correction.apply(stated_ns, arrival_ns) };
+        let is_replaced = blames_device && time_ns != stated_ns;
         times.push(time_ns);
         arrivals.push((is_replaced || !agree(time_ns, arrival_ns)).then_some(arrival_ns / 1000));
         device_times.push(is_replaced.then_some(stated_ns / 1000));
@@ -102,19 +123,24 @@ pub fn own_new_columns(rows: &RecordBatch, table: Option<&TableSchema>) -> Vec<u
 }
 
 /// Charges the rows in order. Of their columns, only those at the positions `new` count. A time is recent if it is near
-/// one of the Unix times `present_ns`.
+/// one of the Unix times `present_ns`. If `has_many_sites`, each site is limited too.
 pub fn charge(
     budget: &mut Budget,
     rows: &RecordBatch,
     new: &[usize],
     table: Option<&TableSchema>,
     present_ns: [i64; 2],
+    has_many_sites: bool,
 ) -> Charged {
     let granularity = table.and_then(|table| table.granularity).unwrap_or(Granularity::Month);
     let table_columns = table.map_or(0, |table| table.columns.len());
     let mut charged = Charged::default();
     for (row, time_ns) in times_ns(rows).iter().enumerate() {
+        let sensor = sensor_of(rows, row);
         let mut cost = Cost { table_columns, bytes: ROW_OVERHEAD_BYTES, ..Cost::default() };
+        if has_many_sites && sensor.len() <= SITE_BYTES_MAX {
+            cost.site = Some(&*sensor);
+        }
         for values in rows.columns().iter().filter(|values| values.is_valid(row)) {
             cost.bytes += text(values, row).map_or(size_of::<f64>(), str::len) as u64;
         }

@@ -3,6 +3,7 @@
 //! Each device has its own token, which the Leader checks for every write, so devices share no round. The task of their
 //! table commits them in groups.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -46,14 +47,15 @@ pub(crate) struct DeviceWriter {
 /// One request of a device, on its way to the table.
 struct DeviceFilter<'a> {
     writer: &'a DeviceWriter,
-    grant: &'a DeviceGrant,
+    /// `None` for a token that sensors share.
+    grant: Option<&'a DeviceGrant>,
     device: String,
     account: Arc<Account>,
     arrival_ns: i64,
     /// One for each line that a mapping has written. `None` if the device has written the lines.
     datings: Option<&'a [Dating]>,
-    /// The instruments that the device's own lines have changed.
-    senders: Mutex<Senders<'a>>,
+    /// The instruments that the device's own lines have changed. `None` unless their fields are the keys of instruments.
+    senders: Option<Mutex<Senders<'a>>>,
     /// The bytes that were charged for rows whose write has not ended.
     pending_bytes: AtomicU64,
 }
@@ -85,9 +87,9 @@ impl LineService for DeviceWriter {
         caller: &'a Principal,
         details: &'a mut WriteDetails,
     ) -> BoxFuture<'a, Result<RejectedLines, Failure>> {
-        match caller.device() {
-            Some(grant) => Box::pin(self.write_lines(request, None, caller, grant, details)),
-            None => self.lines.write(request, caller, details),
+        match caller.token() {
+            Some(token) if token.belongs_to_sensors() => Box::pin(self.write_lines(request, None, caller, details)),
+            _ => self.lines.write(request, caller, details),
         }
     }
 }
@@ -120,7 +122,7 @@ impl DeviceService for DeviceWriter {
                 let source = Source::default();
                 let request =
                     LineRequest { body: text.into(), is_gzip: false, precision: Precision::NANOSECOND, source };
-                let rejected = self.write_lines(request, Some(datings.as_slice()), caller, grant, details).await?;
+                let rejected = self.write_lines(request, Some(datings.as_slice()), caller, details).await?;
                 if rejected.count > 0 {
                     senders.changed.clear();
                     let stored = stored_messages(&origins, &rejected).into_iter().map(|index| &messages[index]);
@@ -151,27 +153,35 @@ impl DeviceWriter {
         request: LineRequest,
         datings: Option<&[Dating]>,
         caller: &Principal,
-        grant: &DeviceGrant,
         details: &mut WriteDetails,
     ) -> Result<RejectedLines, Failure> {
-        let senders = Senders::new(self, caller, grant, LINE_PROTOCOL);
-        let account = self.records.account(&senders.device);
+        let grant = caller.device();
+        let senders = match grant {
+            Some(grant) if datings.is_none() && grant.kind() != HOME_ASSISTANT => {
+                Some(Mutex::new(Senders::new(self, caller, grant, LINE_PROTOCOL)))
+            }
+            _ => None,
+        };
+        let device = caller.token().map(device_id).unwrap_or_default();
+        let account = self.records.account(&device);
         let arrival_ns = self.lines.arrival_ns();
         let filter = DeviceFilter {
             writer: self,
             grant,
-            device: senders.device.clone(),
+            device,
             account: Arc::clone(&account),
             arrival_ns,
             datings,
-            senders: Mutex::new(senders),
+            senders,
             pending_bytes: AtomicU64::new(0),
         };
         let outcome = self.lines.write_filtered(request, arrival_ns, caller, details, &filter, &account.turn).await;
         // Otherwise the repetitions during a failure of the node would use up the budget.
         account.budget.lock().refund(filter.pending_bytes.load(Ordering::Relaxed));
-        if details.has_stored_rows && filter.notes_fields() {
-            filter.senders.into_inner().record().await;
+        if details.has_stored_rows
+            && let Some(senders) = filter.senders
+        {
+            senders.into_inner().record().await;
         }
         outcome
     }
@@ -215,13 +225,15 @@ impl RowFilter for DeviceFilter<'_> {
 
         // The operator has chosen the columns of a mapping.
         let new = if self.datings.is_some() { Vec::new() } else { device_rows::own_new_columns(&part.rows, table) };
-        let is_gateway = self.grant.site.is_none() || self.grant.kind() == HOME_ASSISTANT;
+        let has_many_sites = self.grant.is_none_or(|grant| grant.site.is_none());
+        let is_gateway = has_many_sites || self.grant.is_some_and(|grant| grant.kind() == HOME_ASSISTANT);
         let uptime = node.now().since_start();
         // A wrong clock of the node must not use up the device's partitions.
         let trusted_ns = self.writer.records.clocks().trusted_ns().unwrap_or(self.arrival_ns);
         let mut budget = self.account.budget.lock();
         budget.advance(uptime, if is_gateway { GATEWAY_DAILY_BYTES } else { SENSOR_DAILY_BYTES });
-        let charged = device_rows::charge(&mut budget, &part.rows, &new, table, [self.arrival_ns, trusted_ns]);
+        let present_ns = [self.arrival_ns, trusted_ns];
+        let charged = device_rows::charge(&mut budget, &part.rows, &new, table, present_ns, has_many_sites);
         drop(budget);
         self.pending_bytes.fetch_add(charged.bytes, Ordering::Relaxed);
 
@@ -241,27 +253,30 @@ impl RowFilter for DeviceFilter<'_> {
 
     fn observe(&self, rows: &RecordBatch, rejected: &[RejectedRows]) {
         self.pending_bytes.store(0, Ordering::Relaxed);
-        if self.notes_fields() {
-            self.senders.lock().note_fields(rows, rejected);
+        if let Some(senders) = &self.senders {
+            senders.lock().note_fields(rows, rejected);
         }
     }
 }
 
 impl DeviceFilter<'_> {
-    /// Returns whether the fields of the lines are the keys of instruments.
-    fn notes_fields(&self) -> bool {
-        self.datings.is_none() && self.grant.kind() != HOME_ASSISTANT
-    }
-
     /// Returns the dating of each row of line protocol, by the newest time of its site.
     fn compare_clocks(&self, rows: &RecordBatch, has_timestamps: bool) -> Vec<Dating> {
         let arrival_ns = self.arrival_ns;
         let times_ns = device_rows::times_ns(rows);
         let mut datings = vec![Dating { arrival_ns, correction: Correction::None }; rows.num_rows()];
-        for (site, own_rows) in rows_by_site(rows) {
+        // Home Assistant dates all its entities by one clock.
+        let has_one_clock = self.grant.is_some_and(|grant| grant.kind() == HOME_ASSISTANT);
+        let mut by_sensor = BTreeMap::<Cow<'_, str>, Vec<usize>>::new();
+        for row in 0..rows.num_rows() {
+            let sensor = if has_one_clock { Cow::Borrowed("") } else { device_rows::sensor_of(rows, row) };
+            by_sensor.entry(sensor).or_default().push(row);
+        }
+        for (sensor, own_rows) in by_sensor {
             let stated_ns = if has_timestamps { own_rows.iter().map(|row| times_ns[*row]).max() } else { None };
             let sample = Sample { stated_ns, arrival_ns, delivery: Delivery::Buffered };
-            let correction = self.writer.records.clocks().observe(&self.device, site, sample);
+            let correction = self.writer.records.clocks().observe(&self.device, &sensor, sample);
+            let correction = correction.extended_to(own_rows.iter().map(|row| times_ns[*row]));
             for row in own_rows {
                 datings[row].correction = correction;
             }
@@ -293,10 +308,11 @@ impl<'a> Senders<'a> {
         } else {
             Delivery::Immediate
         };
-        let sample = Sample { stated_ns: readings.newest_ns(), arrival_ns: message.received_ns, delivery };
+        let sample = Sample { stated_ns: readings.times_ns().max(), arrival_ns: message.received_ns, delivery };
         let correction = self.writer.records.clocks().observe(&self.device, &readings.site, sample);
         readings.is_replayed = is_replayed;
         readings.has_wrong_clock = matches!(correction, Correction::Device(_));
+        let correction = correction.extended_to(readings.times_ns());
         let before = self.get(&readings.site);
         let mut instrument = before.clone();
         let lines = readings.to_lines(&mut instrument, &self.grant.table)?;
@@ -338,7 +354,7 @@ impl<'a> Senders<'a> {
         InstrumentId { device: self.device.clone(), site: site.to_owned(), make: self.make.to_owned() }
     }
 
-    /// Stores what the instruments have learned.
+    /// Stores the changes to the instruments.
     async fn record(mut self) {
         let mut changed = Vec::new();
         for (site, instrument) in std::mem::take(&mut self.changed) {

@@ -23,7 +23,7 @@ use overlay_core::api::reason::{FailureKind, Reason};
 use overlay_core::lengths::to_u32;
 use overlay_core::memory;
 use overlay_core::moment::Moment;
-use overlay_devices::{ARRIVAL_COLUMN, DEVICE_TIME_COLUMN, NUMBER_COLUMNS, SITE_TAG, TEXT_COLUMNS};
+use overlay_devices::{ARRIVAL_COLUMN, DEVICE_TIME_COLUMN, NUMBER_COLUMNS, SITE_TAG, TEXT_COLUMNS, UNDATED_COLUMN};
 use overlay_frontend::lines::{LineRequest, LineService, TEXT_BYTES_MAX, next_arrival_ns};
 use overlay_transport::principal::Principal;
 use overlay_transport::refusals::WriteDetails;
@@ -420,14 +420,20 @@ impl LineWriter {
 
 /// Returns the rules for the lines of a device. The scope of its token confines it to its table.
 fn confinement(caller: &Principal) -> Confinement {
-    let Some(grant) = caller.device() else { return Confinement::default() };
-    Confinement {
-        site: grant.site.clone().map(|site| (SITE_TAG, site)),
-        home_assistant_table: (grant.kind() == HOME_ASSISTANT).then(|| grant.table.clone()),
-        numbers: NUMBER_COLUMNS.as_slice(),
-        texts: &TEXT_COLUMNS,
-        reserved: &[ARRIVAL_COLUMN, DEVICE_TIME_COLUMN],
+    let mut rules = Confinement::default();
+    let Some(token) = caller.token().filter(|token| token.belongs_to_sensors()) else { return rules };
+    rules.reserved = &[ARRIVAL_COLUMN, DEVICE_TIME_COLUMN];
+    rules.texts = &[UNDATED_COLUMN];
+    // The shared token of 0.2.0 may already have written these columns as tags, or in other types.
+    if token.is_for_sensors || token.device.is_some() {
+        rules.numbers = NUMBER_COLUMNS.as_slice();
+        rules.texts = &TEXT_COLUMNS;
     }
+    if let Some(grant) = &token.device {
+        rules.site = grant.site.clone().map(|site| (SITE_TAG, site));
+        rules.home_assistant_table = (grant.kind() == HOME_ASSISTANT).then(|| grant.table.clone());
+    }
+    rules
 }
 
 /// Returns whether writing the same rows to the table would fail again.
