@@ -356,6 +356,8 @@ def test_backs_up_a_table_with_a_gap(root):
         errors = cluster.run("backup", backup, code=3, message="1 table, 1 row")
         assert "--abandon-log" in errors and "retrying" not in errors
         cluster.run("restore", backup, "--table", "air", "--as", "copy", code=3, message="may lack rows")
+        cluster.run("sql", "SELECT id FROM copy", code=1, message="may lack rows on ")
+        cluster.run("table", "resolve", "copy", "--abandon-log")
         assert cluster.ids("copy") == [2]
 
 

@@ -99,6 +99,10 @@ def test_old_partition_affects_nothing_recent_and_is_repaired_after_a_late_row()
         assert get(node, "public/air/hourly.csv")
         node.run("sql", "SELECT * FROM air_health")
         node.run("report", "air", "-o", "report.html")
+        node.run("sql", "SELECT * FROM air_site_states", code=1, message="--repair")
+        node.run("site", "air", code=3, message="some readings are lost")
+        node.run("site", "air", "farm", code=2, message="has lost some readings")
+        node.run("flag", "air", "--site", "park", "--reason", "spider", message="the count omits")
         write(node, token, now - 400 * DAY_S - 60, 6)
         node.run("sql", "SELECT count(*) FROM air", code=1, message="--repair")
         node.run("restore", "backup", "--repair", message="repaired 1 partition")
@@ -106,11 +110,37 @@ def test_old_partition_affects_nothing_recent_and_is_repaired_after_a_late_row()
         wait_until(lambda: "damage" not in get(node, "health"))
 
 
-def test_damaged_site_edits_publish_nothing_but_smoke_alerts():
+def test_partition_without_manifests_stays_marked_in_a_report_and_after_a_restore():
+    node = Cluster(linked_config("A"))
+    now = int(time.time())
+    with node:
+        token = add_device(node, "line-protocol", "park", "--position", "42.1,-122.7")
+        for age_days in 800, 400:
+            write(node, token, now - age_days * DAY_S, 5, hours=0)
+        flush(node)
+        wait_until(lambda: list(node.dir.glob(".overlay/nodes/*/statuses_recorded")))
+        node.run("backup", "whole")
+    for manifest in max(node.dir.glob(".overlay/nodes/*/copies/2*")).glob("_manifest.*"):
+        flip_bit(manifest, 100)
+    with node:
+        wait_until(lambda: "--repair" in get(node, "problems"))
+        node.run("report", "air", "-o", "report.html", code=1, message="is missing")
+        node.run("backup", "partial", code=3)
+        node.run("table", "remove", "air")
+        write(node, token, now, 5, hours=0)
+        node.run("restore", "partial", "--table", "air", code=3, message="merged it")
+        node.run("sql", "SELECT count(*) FROM air", code=1, message="may lack rows")
+        assert select(node, "SELECT count(*) AS n FROM air WHERE time > now() - INTERVAL '7 days'") == [{"n": 1}]
+        node.run("restore", "whole", "--repair", message="repaired 1 partition")
+        assert select(node, "SELECT count(*) AS n FROM air") == [{"n": 3}]
+
+
+def test_damaged_site_edits_publish_nothing_but_smoke_alerts_until_the_backup_repairs_them():
     node = Cluster(linked_config("A"))
     with node:
         token = start_network(node, int(time.time()))
         node.run("site", "air", "park", "--status", "private")
+        node.run("backup", node.dir / "stick", "--every", "1d")
         flush(node)
     for manifest in node.dir.glob(".overlay/nodes/*/copies/*/_manifest.json"):
         if "edited_utc" in manifest.read_text():
@@ -120,3 +150,34 @@ def test_damaged_site_edits_publish_nothing_but_smoke_alerts():
         add_alert(node)
         wait_until(lambda: alert(node) == ("no_data", [True]))
         assert get(node, "public/air") is None
+        key = {"overlay-key": (node.dir / ".overlay/cluster.key").read_text().strip()}
+        assert post(f"http://{node.state()}/api/v1/back-up", b"", key)[0] == 200
+        wait_until(lambda: get(node, "public/air"))
+        assert json.loads(get(node, "public/air"))["sites"] == []
+
+
+def test_damaged_configuration_is_repaired_and_reported_but_an_edit_is_not():
+    node = Cluster(linked_config("A"))
+    file, copy = node.dir / "overlay.json", node.dir / ".overlay/overlay.json.copy"
+    original = file.read_bytes()
+
+    def damage(position):
+        before = file.stat()
+        flip_bit(file, position)
+        os.utime(file, ns=(before.st_atime_ns, before.st_mtime_ns))
+
+    with node:
+        wait_until(copy.exists)
+    # This leaves the file valid.
+    damage(original.index(b"2099") + 3)
+    node.run("cluster", "config", "check", message="was damaged")
+    damage(0)
+    with node:
+        wait_until(lambda: "damage" in (get(node, "health") or ""))
+    assert file.read_bytes() == original
+
+    flip_bit(copy, -1)
+    node.run("cluster", "config", "check")
+    flip_bit(copy, -1)
+    flip_bit(file, 0)
+    node.run("node", "--id", "A", code=2, message="overlay.json:1:")

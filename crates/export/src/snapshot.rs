@@ -1,10 +1,10 @@
-//! The content of a snapshot: its tables, their partitions, and what it lacks.
+//! The content of a snapshot: its tables, their partitions, and its omissions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Display};
 
 use overlay_cluster::tables::objects::{Object, is_object_name};
-use overlay_cluster::tables::{Retention, Stamp, TableEntry, TablePartition};
+use overlay_cluster::tables::{ClosedLog, LostRows, Retention, Stamp, TableEntry, TablePartition};
 use overlay_cluster::tokens::AccessToken;
 use overlay_core::network::Network;
 use overlay_core::plural::plural;
@@ -54,6 +54,9 @@ pub struct Table {
     pub last_change: (Stamp, u32),
     /// Sorted by id.
     pub partitions: Vec<Partition>,
+    /// The rows that it lacks, other than the latest writes. Release 0.2.0 did not record them.
+    #[serde(default)]
+    losses: Option<Vec<LostRows>>,
 }
 
 /// The part of a [`TablePartition`] that a restore needs.
@@ -124,6 +127,15 @@ impl Snapshot {
         self.omissions.iter().any(|omission| matches!(omission, Omission::Table { table, .. } if table == name))
     }
 
+    /// Returns the rows that a restore of `table` must mark as lost.
+    pub fn losses(&self, table: &Table) -> Vec<LostRows> {
+        match &table.losses {
+            Some(losses) => losses.clone(),
+            None if self.omits(&table.name) => vec![LostRows::default()],
+            None => Vec::new(),
+        }
+    }
+
     /// Returns whether the snapshot has each of `omissions` too.
     pub fn has_omissions(&self, omissions: &[Omission]) -> bool {
         omissions.iter().all(|omission| self.omissions.contains(omission))
@@ -178,7 +190,13 @@ impl Table {
             sources: entry.source_digests(),
             last_change: (entry.stamp.clone(), version.number),
             partitions: version.partitions.iter().map(partition).collect(),
+            losses: Some(entry.closed_logs.iter().filter(|closed| closed.is_gap).map(ClosedLog::lost_rows).collect()),
         })
+    }
+
+    /// Records rows that the table lacks.
+    pub(crate) fn add_loss(&mut self, lost: LostRows) {
+        self.losses.get_or_insert_default().push(lost);
     }
 
     /// Returns the number of rows.
@@ -209,5 +227,6 @@ mod tests {
         snapshot.select("t", "copy", "copy").unwrap();
         let kept = Vec::from_iter(snapshot.omissions.iter().map(Omission::to_string));
         assert_eq!(kept, ["table t", "any recent writes"]);
+        assert_eq!(snapshot.losses(&snapshot.tables[0]), [LostRows::default()]);
     }
 }

@@ -328,8 +328,8 @@ pub type DeletionLog = fn(&Path, &str);
 
 impl ReplicaStore {
     /// Loads the committed replicas in `dir`, repairs their manifests, and quarantines files without one. Replicas with
-    /// an unusable manifest, as from another version of this program, are left in place, and an error is returned for
-    /// each.
+    /// an unusable manifest, as from another version of this program, are quarantined in place, and an error is returned
+    /// for each.
     pub fn open(
         dir: impl Into<PathBuf>,
         disk: &Disk,
@@ -369,11 +369,11 @@ impl ReplicaStore {
                 // An interrupted write looks like a lost manifest, and the file may be the only copy of its rows.
                 Err(Error::NoCache(_)) if list(&path)?.iter().any(is_parquet) => store.quarantine(&id)?,
                 Err(Error::NoCache(_)) => store.delete(&path, "writing it was interrupted")?,
-                Ok(_) => errors.push(Error::BadManifest {
-                    path,
-                    reason: "it describes a different partition than its directory name".into(),
-                }),
-                Err(error) => errors.push(error),
+                unusable => {
+                    store.quarantined.get_mut().insert(id);
+                    let reason = "it describes a different partition than its directory name".to_owned();
+                    errors.push(unusable.err().unwrap_or(Error::BadManifest { path, reason }));
+                }
             }
         }
         Ok((store, errors))

@@ -18,7 +18,7 @@ use overlay_cluster::routing::inventory::{Inventory, ListVersion};
 use overlay_cluster::routing::path::Path;
 use overlay_cluster::routing::trace::Trace;
 use overlay_cluster::tables::{
-    CatalogSummary, ChangeId, ChangeSummary, EntryPatch, IdempotencyKey, Retention, Stamp, TableEntry,
+    CatalogSummary, ChangeId, ChangeSummary, EntryPatch, IdempotencyKey, LostRows, Retention, Stamp, TableEntry,
 };
 use overlay_cluster::tokens::AccessToken;
 use overlay_core::api::failure::Failure;
@@ -282,6 +282,8 @@ pub enum TableEdit {
     Rename(String),
     /// Adds the rows and columns of this other table, which has an earlier state. The existing values take precedence.
     MergeEarlier(String),
+    /// Records that the table lacks rows, so that the results which need them are incomplete.
+    MarkLost(Vec<LostRows>),
     /// Sets or clears the retention period, and drops the rows that have expired.
     Retain(Option<Retention>),
     /// Creates the table without rows.
@@ -315,6 +317,7 @@ impl fmt::Display for TableEdit {
             TableEdit::Purge => write!(f, "purge"),
             TableEdit::Rename(to) => write!(f, "rename to {to}"),
             TableEdit::MergeEarlier(source) => write!(f, "merge the earlier rows in {source}"),
+            TableEdit::MarkLost(_) => write!(f, "mark rows as lost"),
             TableEdit::Retain(Some(period)) => write!(f, "retain for {period}"),
             TableEdit::Retain(None) => write!(f, "retain all rows"),
             TableEdit::Create(_) => write!(f, "create"),

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering;
 
 use overlay_cluster::tables::ChangeId;
 use overlay_core::api::reason::Reason;
@@ -103,4 +104,24 @@ fn times_of_a_lost_partition_take_new_rows_and_stay_incomplete_until_they_expire
     let edit = TableEdit::Retain(Some("5d".parse().unwrap()));
     cluster.call("a", async move |client| client.edit_table("t", &edit, ChangeId(1)).await.unwrap());
     assert_eq!(cluster.query("a", ALL).unwrap(), "3 5");
+}
+
+#[test]
+fn loss_without_labels_ends_at_the_horizon_whatever_the_boot_clock() {
+    for (is_flushed, first_complete_day) in [(false, "2020-09-15"), (true, "2020-09-05")] {
+        let mut cluster = LiveCluster::start(&["a"], 0);
+        cluster.write("a", &[("t,s=x v=1i", 10 * DAY_S)]);
+        if is_flushed {
+            cluster.flush();
+        }
+        cluster.write("a", &[("t,s=y v=2i", 0)]);
+        for segment in cluster.segments("a") {
+            fs::write(segment, b"").unwrap();
+        }
+        cluster.clock_offsets["a"].store(40 * 365 * 86_400, Ordering::Relaxed);
+        restart(&mut cluster);
+        let after = |day: &str| format!("SELECT count(*) FROM t WHERE time > TIMESTAMPTZ '{day} 00:00:00Z'");
+        assert_eq!(cluster.query("a", &after(first_complete_day)).unwrap(), u8::from(is_flushed).to_string());
+        assert_incomplete(&mut cluster, &after(if is_flushed { "2020-08-31" } else { "2020-09-10" }));
+    }
 }

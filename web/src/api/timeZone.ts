@@ -100,7 +100,7 @@ async function lookUp(table: string, version: string): Promise<string> {
     const sites = identifier(`${table}_site_states`);
     // Without a period, the view reads the whole table.
     let zones = await countSites(`${sites}(hours => ${RECENT_HOURS})`);
-    if (zones.length === 0) zones = await countSites(sites);
+    if (zones.length === 0) zones = await countSites(`${sites}(skip_lost => true)`);
     if (zones.length === 0) return "";
     const total = sum(zones, ({ sites }) => sites);
     const most = zones.find(({ sites }) => 2 * sites > total)?.time_zone;

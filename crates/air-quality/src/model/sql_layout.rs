@@ -96,10 +96,13 @@ impl<'a> SqlLayout<'a> {
     }
 
     /// Returns the query of the [readings](Self::readings) of one site.
-    pub fn readings_of(&self, site: &str) -> String {
-        // Old damage must not keep a site from being flagged.
+    pub fn readings_of(&self, site: &str, skips_lost: bool) -> String {
         let SqlLayout { table, site_id, time, .. } = self;
-        self.readings(table, &format!("{site_id} = {} AND skip_lost(to_unixtime({time}))", literal(site)))
+        let mut selected = format!("{site_id} = {}", literal(site));
+        if skips_lost {
+            selected += &format!(" AND skip_lost(to_unixtime({time}))");
+        }
+        self.readings(table, &selected)
     }
 
     /// Returns the query of the readings of the `selected` rows of `table`: `source`, `site_id`, `start_s` in Unix seconds,

@@ -86,7 +86,7 @@ pub fn alert_statements(
 /// Retired sites are omitted. It reads the whole table, because a silence can be of any length; see [`silence_digest`].
 fn silent_sites(table: &str, seconds: u32) -> String {
     format!(
-        "SELECT site_id, site_name, time_zone, last_seen FROM {}\nWHERE {}",
+        "SELECT site_id, site_name, time_zone, last_seen FROM {}(skip_lost => true)\nWHERE {}",
         view(table, "site_states"),
         is_silent(seconds)
     )

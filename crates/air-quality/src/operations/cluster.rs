@@ -5,11 +5,12 @@ use futures::future::BoxFuture;
 use overlay_columnar::row_writer::{RowFormat, RowWriter};
 use overlay_core::TableSchema;
 use overlay_core::api::failure::Failure;
+use overlay_core::api::reason::Reason;
 use overlay_core::network::Network;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
-use super::error::Result;
+use super::error::{OperationError, Result};
 
 /// A cluster, with the permissions and the session time zone of one caller. The command line and the node implement it.
 ///
@@ -46,6 +47,19 @@ impl dyn Cluster + '_ {
             }
         }
         Ok(rows)
+    }
+
+    /// Runs the query `complete`, or else `surviving`, which skips lost rows. In that case, also returns the failure that
+    /// says what is missing.
+    pub(super) async fn surviving_rows<T: DeserializeOwned>(
+        &self,
+        [complete, surviving]: [String; 2],
+    ) -> Result<(Vec<T>, Option<Failure>)> {
+        let loss = match self.rows::<T>(complete).await {
+            Err(OperationError::Cluster(failure)) if failure.reason == Some(Reason::MissingPartitions) => failure,
+            outcome => return Ok((outcome?, None)),
+        };
+        Ok((self.rows(surviving).await?, Some(loss)))
     }
 
     /// Runs a query of one column, and returns its values other than NULL.

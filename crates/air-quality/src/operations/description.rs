@@ -61,7 +61,7 @@ pub fn describe(cluster: &dyn Cluster, table: &str) -> Result<Description> {
         json!([name, layout.schema.declaration.as_deref()]).hash(&mut version);
     }
 
-    let mut sites_view = tables.view("site_states");
+    let mut sites_view = tables.view("site_states") + "(skip_lost => true)";
     let mut placed = format!("{sites_view} WHERE latitude IS NOT NULL");
     // That view reads all rows. The scans of a normalized table have the names and positions already.
     if let Some(member) = tables.only_member().filter(|member| member.layout.is_normalized) {

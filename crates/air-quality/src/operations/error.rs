@@ -43,6 +43,8 @@ pub enum OperationError {
     // Sites.
     #[error("table {table} has no site {site:?}; list its sites with `overlay site {table}`")]
     UnknownSite { table: String, site: String },
+    #[error("table {table} has lost some readings, and the others have no site {site:?}; check the spelling")]
+    LostSite { table: String, site: String },
     #[error("{} sites are named {name:?}; use one of the IDs {}", .ids.len(), enumerate(.ids))]
     AmbiguousSite { name: String, ids: Vec<String> },
     #[error("site {site:?} has no {parameter}; {}", suggest(.parameter, .known))]
@@ -161,7 +163,7 @@ pub enum PositionError {
 }
 
 impl OperationError {
-    /// Converts the error for the console and other clients of HTTP, whose remedies are no commands or options.
+    /// Converts the error for the console and other HTTP clients, with remedies that name no command or option.
     pub fn without_commands(self) -> Failure {
         let message = match &self {
             Self::UnknownTable(table) => format!("table {table:?} does not exist"),

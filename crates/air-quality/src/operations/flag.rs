@@ -68,6 +68,9 @@ pub(super) struct Series {
     pub monitor_id: Option<String>,
     /// The number of valid readings in the range of the rule.
     covered: u64,
+    /// Whether the network has lost readings, which these figures omit.
+    #[serde(skip)]
+    is_partial: bool,
     /// The times of the first and the last reading of the whole site.
     first_utc: String,
     last_utc: String,
@@ -96,10 +99,10 @@ impl Rule {
         }
         let Some(site) = &self.site_id else { return Ok(self) };
         // Looking for an ID reads one site, and looking for a name reads all.
-        let sql = format!("SELECT true FROM ({}) AS reading LIMIT 1", tables.readings_of(cluster, site)?);
+        let sql = format!("SELECT true FROM ({}) AS reading LIMIT 1", tables.readings_of(cluster, site, true)?);
         if cluster.value::<bool>(sql).await?.is_none() {
             match site::resolve(cluster, table, site).await {
-                Err(OperationError::UnknownSite { .. }) => {}
+                Err(OperationError::UnknownSite { .. } | OperationError::LostSite { .. }) => {}
                 found => self.site_id = Some(found?),
             }
         }
@@ -162,7 +165,9 @@ impl Rule {
         let site = self.site();
         let readings: u64 = series.iter().map(|series| series.covered).sum();
         let mut warnings = Vec::new();
-        if readings == 0
+        if series.iter().any(|series| series.is_partial) {
+            warnings.push("some readings are lost, and the count omits any in this range".to_owned());
+        } else if readings == 0
             && let Some(Series { first_utc, last_utc, .. }) = series.first()
         {
             warnings.push(format!(
@@ -230,16 +235,23 @@ impl Rule {
     pub(super) async fn series(&self, cluster: &dyn Cluster, tables: &Tables<'_>) -> Result<Vec<Series>> {
         let site = self.site().to_owned();
         let [from_s, to_s] = self.range().map(|time| format!("to_unixtime({time})"));
-        let sql = format!(
-            "SELECT parameter_name(parameter) AS parameter, variant, monitor_id,
+        let columns = format!(
+            "parameter_name(parameter) AS parameter, variant, monitor_id,
                 count(*) FILTER (WHERE is_valid AND {}) AS covered,
                 to_timestamp_seconds(min(min(start_s)) OVER ()) AS first_utc,
-                to_timestamp_seconds(max(max(start_s)) OVER ()) AS last_utc
-            FROM ({}) AS reading WHERE parameter IS NOT NULL GROUP BY 1, 2, 3",
+                to_timestamp_seconds(max(max(start_s)) OVER ()) AS last_utc",
             is_in_range("start_s", &from_s, &to_s),
-            tables.readings_of(cluster, &site)?,
         );
-        let mut found: Vec<Series> = cluster.rows(sql).await?;
+        // Old damage must not keep a site from being flagged.
+        let readings = [tables.readings_of(cluster, &site, false)?, tables.readings_of(cluster, &site, true)?];
+        let queries = readings.map(|rows| {
+            format!("SELECT {columns} FROM ({rows}) AS reading WHERE parameter IS NOT NULL GROUP BY 1, 2, 3")
+        });
+        let (mut found, loss) = cluster.surviving_rows::<Series>(queries).await?;
+        found.iter_mut().for_each(|series| series.is_partial = loss.is_some());
+        if found.is_empty() && loss.is_some() {
+            return Err(OperationError::LostSite { table: tables.name.clone(), site });
+        }
         if found.is_empty() {
             return Err(OperationError::UnknownSite { table: tables.name.clone(), site });
         }

@@ -10,7 +10,7 @@ use crate::sql_text::identifier;
 pub fn adopt_time_zones(table: &str, network: &str) -> String {
     format!(
         "UPDATE {} AS stored SET time_zone = known.zone
-        FROM (SELECT site_id, time_zone_at(latitude, longitude) AS zone FROM {}) AS known
+        FROM (SELECT site_id, time_zone_at(latitude, longitude) AS zone FROM {}(skip_lost => true)) AS known
         WHERE stored.site_id = known.site_id AND stored.latitude IS NULL AND stored.time_zone = 'UTC' AND known.zone <> 'UTC'",
         identifier(table),
         identifier(&format!("{network}_site_states"))

@@ -2,7 +2,6 @@
 //!
 //! The sites belong to a network. Any of its tables stands for it.
 
-use overlay_air_rules::site_status::SiteStatus;
 use overlay_cluster::tables::{TableEntry, TableVersion};
 use overlay_core::site_edits::{self, ROWS_MAX};
 use overlay_core::supporting::SITE_EDITS;
@@ -31,6 +30,9 @@ pub struct Site {
     pub since_utc: Option<String>,
     pub first_utc: Option<String>,
     pub last_seen: Option<String>,
+    /// Whether the network has lost readings, which may have had other sites, times or properties.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_partial: bool,
 }
 
 fn split_at_commas<'de, D: Deserializer<'de>>(text: D) -> Result<Vec<String>, D::Error> {
@@ -112,7 +114,7 @@ impl Edit {
 }
 
 /// Removes the edits of the site with the ID `site`, or only those that start at `from`. Returns their number.
-/// A private site keeps the statuses in them.
+/// A private site keeps the statuses in them, even if it has since been retired or moved indoors.
 ///
 /// # Errors
 /// Fails if there are none.
@@ -127,7 +129,9 @@ pub async fn reset(cluster: &dyn Cluster, table: &str, site: &str, from: Option<
     if count == 0 {
         return Err(OperationError::NoSuchEdit { table: edits.name, site: site.to_owned() });
     }
-    if list(cluster, table, Some(site)).await?.iter().any(|site| site.site_status == SiteStatus::Private.name()) {
+    let details = Tables::find(cluster, table)?.view("site_details");
+    let private_row = format!("{details} WHERE stays_private AND site_id = {}", literal(site));
+    if cluster.count(&private_row).await? > 0 {
         let properties = "site_name = NULL, latitude = NULL, longitude = NULL";
         cluster.execute(format!("UPDATE {name} SET {properties} WHERE {condition}")).await?;
         condition = format!("{condition} AND site_status IS NULL");
@@ -141,14 +145,22 @@ pub async fn reset(cluster: &dyn Cluster, table: &str, site: &str, from: Option<
 /// # Errors
 /// Fails if the network has no views.
 pub async fn list(cluster: &dyn Cluster, table: &str, site: Option<&str>) -> Result<Vec<Site>> {
-    let sql = format!(
-        "SELECT site_id, site_name, latitude, longitude, site_status, is_public, since_utc, first_utc, last_seen,
-            parameters
-        FROM {} WHERE {} ORDER BY site_id",
-        Tables::find(cluster, table)?.view("site_states"),
-        site.map_or("true".to_owned(), |site| format!("site_id = {}", literal(site))),
-    );
-    cluster.rows(sql).await
+    let columns =
+        "site_id, site_name, latitude, longitude, site_status, is_public, since_utc, first_utc, last_seen, parameters";
+    let condition = site.map_or("true".to_owned(), |site| format!("site_id = {}", literal(site)));
+    let (mut sites, loss) = cluster.surviving_rows::<Site>(state_queries(cluster, table, columns, &condition)?).await?;
+    sites.iter_mut().for_each(|site| site.is_partial = loss.is_some());
+    match loss {
+        Some(failure) if sites.is_empty() && site.is_none() => Err(failure.into()),
+        _ => Ok(sites),
+    }
+}
+
+/// Returns a query of the states of the sites, and the same query without lost readings.
+fn state_queries(cluster: &dyn Cluster, table: &str, columns: &str, condition: &str) -> Result<[String; 2]> {
+    let states = Tables::find(cluster, table)?.view("site_states");
+    let calls = ["", "(skip_lost => true)"];
+    Ok(calls.map(|call| format!("SELECT {columns} FROM {states}{call} WHERE {condition} ORDER BY site_id")))
 }
 
 /// Returns the ID of the site that has this ID, or else this name now, ignoring case. It need not have readings.
@@ -156,12 +168,17 @@ pub async fn list(cluster: &dyn Cluster, table: &str, site: Option<&str>) -> Res
 /// # Errors
 /// Fails if the network has no views, or unless exactly one site matches.
 pub async fn resolve(cluster: &dyn Cluster, table: &str, name_or_id: &str) -> Result<String> {
+    #[derive(Deserialize)]
+    struct Row {
+        site_id: Option<String>,
+    }
     let given = literal(name_or_id);
-    let sql = format!(
-        "SELECT site_id FROM {} WHERE site_id = {given} OR lower(trim(site_name)) = lower(trim({given})) ORDER BY 1",
-        Tables::find(cluster, table)?.view("site_states")
-    );
-    choose(table, name_or_id.to_owned(), cluster.values(sql).await?)
+    let condition = format!("site_id = {given} OR lower(trim(site_name)) = lower(trim({given}))");
+    let (rows, loss) = cluster.surviving_rows::<Row>(state_queries(cluster, table, "site_id", &condition)?).await?;
+    if rows.is_empty() && loss.is_some() {
+        return Err(OperationError::LostSite { table: table.to_owned(), site: name_or_id.to_owned() });
+    }
+    choose(table, name_or_id.to_owned(), rows.into_iter().filter_map(|row| row.site_id).collect())
 }
 
 fn choose(table: &str, given: String, mut ids: Vec<String>) -> Result<String> {

@@ -98,11 +98,11 @@ impl<'a> Tables<'a> {
     }
 
     /// Returns the query of one site's [readings](SqlLayout::readings) in all tables.
-    pub fn readings_of(&self, cluster: &dyn Cluster, site: &str) -> Result<String> {
+    pub fn readings_of(&self, cluster: &dyn Cluster, site: &str, skips_lost: bool) -> Result<String> {
         let sites = self.site_tables(cluster)?;
         let mut queries = Vec::new();
         for member in &self.members {
-            queries.push(member.sql(&sites)?.readings_of(site));
+            queries.push(member.sql(&sites)?.readings_of(site, skips_lost));
         }
         Ok(queries.join(" UNION ALL "))
     }

@@ -71,7 +71,7 @@ pub static VIEWS: [View; 10] = [
         suffix: "_site_states",
         applies_to: has_views,
         listed_schema: None,
-        parameters: &["hours"],
+        parameters: &["hours", "skip_lost"],
         define: site_states,
     },
     View { suffix: "_site_details", applies_to: has_views, listed_schema: None, parameters: &[], define: site_details },
@@ -187,7 +187,13 @@ fn site_states(
     tables: &QueryTables,
     arguments: &ViewArguments,
 ) -> Result<ViewDefinition, SqlError> {
-    Ok(ViewDefinition::Sql(Sites::new(PinnedNetwork::of(table, tables)?, hours_argument(arguments)?)?.states()))
+    let skips_lost = match arguments.get("skip_lost").map(String::as_str) {
+        None | Some("false") => false,
+        Some("true") => true,
+        Some(other) => return Err(format!("skip_lost must be true or false, not {other}").into()),
+    };
+    let sites = Sites::new(PinnedNetwork::of(table, tables)?, hours_argument(arguments)?)?;
+    Ok(ViewDefinition::Sql(sites.states(skips_lost)))
 }
 
 fn hours_argument(arguments: &ViewArguments) -> Result<Option<i64>, String> {

@@ -30,8 +30,8 @@ pub struct Sites<'a> {
     hours: Option<i64>,
     /// Whether damage has destroyed readings.
     has_lost_rows: bool,
-    /// Whether the query describes the present, to which those matter only within `hours`.
-    is_state: bool,
+    /// Whether the query omits those even without `hours`.
+    skips_lost: bool,
 }
 
 impl<'a> Sites<'a> {
@@ -50,7 +50,7 @@ impl<'a> Sites<'a> {
             is_partial: network.is_partial,
             hours,
             has_lost_rows,
-            is_state: false,
+            skips_lost: false,
         })
     }
 
@@ -71,8 +71,8 @@ impl<'a> Sites<'a> {
 
     /// Returns the query of `NAME_site_states`. It includes the sites that have no readings, except with `hours`, where
     /// the status that their earlier readings state would be unknown.
-    pub fn states(mut self) -> String {
-        self.is_state = true;
+    pub fn states(mut self, skips_lost: bool) -> String {
+        self.skips_lost = skips_lost;
         let (properties, join) = self.properties(if self.is_partial || self.hours.is_some() { "LEFT" } else { "FULL" });
         let [id, since_utc] = match self.described.is_empty() {
             true => ["id::text", "to_timestamp_seconds(NULL::bigint)"],
@@ -171,7 +171,7 @@ impl<'a> Sites<'a> {
     fn period(&self, table: &SqlLayout<'_>) -> String {
         match self.hours {
             Some(hours) => format!("{} >= now() - INTERVAL '{hours} hours'", table.time),
-            None if self.is_state => self.surviving(table),
+            None if self.skips_lost => self.surviving(table),
             None => "true".to_owned(),
         }
     }

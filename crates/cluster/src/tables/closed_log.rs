@@ -2,7 +2,7 @@
 //!
 //! A copy that was unreachable may have records that the table lacks. It is kept until the Leader has read it. If no
 //! copy that was read was intact, the table has a *gap*, and the results that may need its rows are incomplete. A gap
-//! can also stand for a partition whose only file is damaged.
+//! can also stand for a partition whose only file is damaged, or for rows that a restored backup lacked.
 //!
 //! Invariant: no statement removes or changes rows while a table has a gap, so adding its rows reverts nothing.
 
@@ -54,7 +54,23 @@ pub struct ClosedLog {
 // `Bounds` lacks this only because it may have floats.
 impl Eq for ClosedLog {}
 
+/// Rows that a table lacks, and that no log has.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
+pub struct LostRows {
+    /// Their Unix times in seconds, if known.
+    pub times_s: Option<Bounds<i64>>,
+    /// The partition with which a repair can add them by their key, if any.
+    pub partition: Option<PartitionId>,
+}
+
+impl Eq for LostRows {}
+
 impl ClosedLog {
+    /// Returns the rows that the gap stands for.
+    pub fn lost_rows(&self) -> LostRows {
+        LostRows { times_s: self.lost_s.or(self.deferred_s), partition: self.partition }
+    }
+
     /// Describes a log of which no copy has been read.
     pub fn unread(log: &TableLog) -> ClosedLog {
         ClosedLog {
@@ -74,7 +90,7 @@ impl ClosedLog {
         let name = table.split_once('@').map_or(table, |(name, _side)| name);
         let repair = if self.partition.is_some() { "run `overlay restore BACKUP --repair`, or " } else { "" };
         format!(
-            "table {table:?} may lack rows {}, because a file is damaged; {repair}give up those \
+            "table {table:?} may lack rows {}, because a file is damaged or missing; {repair}give up those \
              rows with `overlay table resolve {name} --abandon-log`",
             describe_times(times)
         )
@@ -130,13 +146,14 @@ impl ClosedLog {
 /// Describes a gap in `table`, which may name a side of a conflict, and its remedies.
 pub fn describe_gap(table: &str, nodes: &[NodeId]) -> String {
     let name = table.split_once('@').map_or(table, |(name, _side)| name);
-    let remedy = match nodes {
-        [] => String::new(),
-        _ => format!("bring back that partition or an intact copy on {}, or ", join_ids(nodes, " or ")),
-    };
+    let abandon = format!("give up those rows with `overlay table resolve {name} --abandon-log`");
+    if nodes.is_empty() {
+        return format!("table {table:?} may lack rows, because one of its logs or its backup did; {abandon}");
+    }
+    let nodes = join_ids(nodes, " or ");
     format!(
         "table {table:?} may lack rows, because the copies of one of its logs are damaged or unreachable, or it \
-         updates an unavailable partition; {remedy}give up those rows with `overlay table resolve {name} --abandon-log`"
+         updates an unavailable partition; bring back that partition or an intact copy on {nodes}, or {abandon}"
     )
 }
 
@@ -177,6 +194,16 @@ impl Proposal {
         }
     }
 
+    /// Adds a gap with a random `id`, unless the table has the same one.
+    fn add_gap(&mut self, id: u64, lost: LostRows) {
+        let entry = &self.0[0].1;
+        if entry.closed_logs.iter().any(|gap| gap.is_gap && gap.log.nodes.is_empty() && gap.lost_rows() == lost) {
+            return;
+        }
+        let log = TableLog::new(id, entry.stamp.clone(), Vec::new());
+        self.add_closed_log(ClosedLog { lost_s: lost.times_s, partition: lost.partition, ..ClosedLog::unread(&log) });
+    }
+
     /// Gives up the rows that are missing from the table.
     pub fn abandon_gaps(&mut self) {
         Arc::make_mut(&mut self.0[0].1).closed_logs.retain(|closed| !closed.is_gap);
@@ -193,10 +220,20 @@ impl TableCatalog {
         let write = PartitionWrite { partitions, is_complete: true, ..PartitionWrite::new(version.schema.clone()) };
         let mut proposal = self.write(name, write, author)?;
         if let Some(lost) = lost.first() {
-            let opened_by = proposal.0[0].1.stamp.clone();
-            let log = TableLog { id: author.change.0, opened_by, nodes: Vec::new(), first_segment: 0 };
-            let lost_s = lost.metadata.stats.as_ref().and_then(|stats| stats.time_bounds(&version.schema));
-            proposal.add_closed_log(ClosedLog { lost_s, partition: Some(id), ..ClosedLog::unread(&log) });
+            let times_s = lost.metadata.stats.as_ref().and_then(|stats| stats.time_bounds(&version.schema));
+            proposal.add_gap(author.change.0, LostRows { times_s, partition: Some(id) });
+        }
+        Ok(proposal)
+    }
+
+    /// Proposes to add a gap for each of `losses`.
+    pub fn mark_lost(&self, name: &str, losses: &[LostRows], author: &Author) -> Result<Proposal, TableError> {
+        self.get_existing(name)?;
+        self.check_not_view(name)?;
+        let entry = self.successor(name, author);
+        let mut proposal = self.build_proposal([(name, entry)], author, ChangeSummary::default());
+        for (index, lost) in losses.iter().enumerate() {
+            proposal.add_gap(author.change.0.wrapping_add(index as u64), *lost);
         }
         Ok(proposal)
     }

@@ -25,6 +25,16 @@ pub struct TableLog {
     pub nodes: Vec<NodeId>,
     /// The first segment whose rows are not in the table's partitions.
     pub first_segment: u64,
+    /// If set, no unflushed row is later than this Unix time in seconds. It bounds a loss that has no labels.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub horizon_s: Option<i64>,
+}
+
+impl TableLog {
+    /// Describes a log that has no records.
+    pub(super) fn new(id: u64, opened_by: Stamp, nodes: Vec<NodeId>) -> TableLog {
+        TableLog { id, opened_by, nodes, first_segment: 0, horizon_s: None }
+    }
 }
 
 impl Proposal {
@@ -36,6 +46,13 @@ impl Proposal {
     /// Makes a change of one table also open a log. The table must have none.
     pub fn open_log(&mut self, id: u64, nodes: Vec<NodeId>) {
         Arc::make_mut(&mut self.0[0].1).open_log(id, nodes);
+    }
+
+    /// Sets [`TableLog::horizon_s`] in the open log of a change of one table.
+    pub fn set_log_horizon(&mut self, horizon_s: Option<i64>) {
+        if let Some(log) = &mut Arc::make_mut(&mut self.0[0].1).log {
+            log.horizon_s = horizon_s;
+        }
     }
 
     /// Returns the logs that the change opens, each with the name of its table.
@@ -55,6 +72,15 @@ impl TableCatalog {
         let mut entry = self.successor(name, author);
         entry.open_log(id, nodes);
         Ok(self.build_proposal([(name, entry)], author, ChangeSummary::default()))
+    }
+
+    /// Proposes to change [`TableLog::horizon_s`] in the open log of a table.
+    pub fn move_log_horizon(&self, name: &str, horizon_s: i64, author: &Author) -> Result<Proposal, TableError> {
+        self.get_existing(name)?;
+        let entry = self.successor(name, author);
+        let mut proposal = self.build_proposal([(name, entry)], author, ChangeSummary::default());
+        proposal.set_log_horizon(Some(horizon_s));
+        Ok(proposal)
     }
 
     /// Returns the log of each table that has one, under the names of [`TableCatalog::tables`].
@@ -98,7 +124,7 @@ impl TableEntry {
     }
 
     fn open_log(&mut self, id: u64, nodes: Vec<NodeId>) {
-        self.log = Some(TableLog { id, opened_by: self.stamp.clone(), nodes, first_segment: 0 });
+        self.log = Some(TableLog::new(id, self.stamp.clone(), nodes));
         self.last_changes.log = Some(self.stamp.clone());
     }
 }

@@ -43,7 +43,7 @@ pub mod writes;
 
 pub use ancestry::{LastChanges, SupersededPartition};
 pub use catalog::{CatalogSummary, Proposal, TableCatalog, side_names};
-pub use closed_log::{ClosedLog, EARLIEST_LOST_S, LogPosition, describe_gap, describe_times};
+pub use closed_log::{ClosedLog, EARLIEST_LOST_S, LogPosition, LostRows, describe_gap, describe_times};
 pub use compaction::CompactionJob;
 pub use entry::{ChangeId, ChangeSummary, Origin, Receipt, TableEntry, TablePartition, TableVersion};
 pub use history::{Change, ChangeKind, History, Truncation, TruncationReason, VersionDelta};

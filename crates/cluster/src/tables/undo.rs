@@ -164,7 +164,7 @@ impl TableCatalog {
         if matches!(change.kind, ChangeKind::Replace | ChangeKind::Drop | ChangeKind::DropWithoutLog)
             && change.follows_gap()
         {
-            let log = TableLog { id: author.change.0, opened_by: stamp, nodes: Vec::new(), first_segment: 0 };
+            let log = TableLog::new(author.change.0, stamp, Vec::new());
             proposal.add_closed_log(ClosedLog::unread(&log));
         }
         Ok(proposal)

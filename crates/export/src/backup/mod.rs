@@ -16,10 +16,11 @@ use std::time::Duration;
 use futures::future::{BoxFuture, join_all};
 use overlay_client::Client;
 use overlay_cluster::tables::networks::stored_network;
-use overlay_cluster::tables::{Origin, TableEntry};
+use overlay_cluster::tables::{LostRows, Origin, TableEntry};
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::{Exit, FailureKind, Reason};
 use overlay_core::plural::plural;
+use overlay_core::stats::Bounds;
 use overlay_core::{PartitionId, site_edits};
 use overlay_output::table::{abbreviate, format_bytes, format_count};
 use overlay_output::unassigned_days;
@@ -284,6 +285,10 @@ impl Backup<'_> {
         match entry.origin {
             Origin::Configured => {
                 let unassigned = check_complete(self.client, name, table.rows()).await?;
+                for days in &unassigned {
+                    let times_s = Bounds { min: days.from.unix_seconds(), max: days.to.unix_seconds() + 86_399 };
+                    table.add_loss(LostRows { times_s: Some(times_s), partition: None });
+                }
                 for (_, description) in unassigned_days::summary_lines(&unassigned) {
                     omissions.push(Omission::Table { table: name.to_owned(), description });
                 }
@@ -421,8 +426,16 @@ pub fn is_unavailable(failure: &Failure) -> bool {
 /// Removes the partitions that are not `stored` from a table, and describes them in the same words in every run.
 fn omit_partitions(table: &mut Table, stored: &BTreeSet<PartitionId>) -> Omission {
     let total = table.rows();
-    let omitted = table.partitions.extract_if(.., |partition| !stored.contains(&partition.id));
-    let dates: Vec<String> = omitted.map(|partition| partition.id.date_label()).collect();
+    let omitted = Vec::from_iter(table.partitions.extract_if(.., |partition| !stored.contains(&partition.id)));
+    let dates: Vec<String> = omitted.iter().map(|partition| partition.id.date_label()).collect();
+    for Partition { id, newest_unix_s, .. } in omitted {
+        let mut lost = LostRows::default();
+        if table.schema.granularity.is_some() {
+            lost.times_s = newest_unix_s.map(|max| Bounds { min: id.date.unix_seconds(), max });
+            lost.partition = table.schema.has_unique_key.then_some(id);
+        }
+        table.add_loss(lost);
+    }
     // The missing rows may then come from any source again. Without a key, that would duplicate the others.
     if table.schema.has_unique_key {
         table.sources.clear();

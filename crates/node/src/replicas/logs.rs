@@ -36,8 +36,10 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 const UNLISTED_RETENTION: Duration = Duration::from_secs(3600);
 /// The interval at which segments are synced whose records have shared a sync.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(10);
-/// How far a lost row whose time is unknown is assumed to be ahead of the clock, at most.
-const LOST_LEAD_S: i64 = 86_400;
+/// How far the horizon of a log is set ahead of the clock and of its rows. Moving it costs a change of the catalog.
+pub(crate) const HORIZON_LEAD_S: i64 = 86_400;
+/// A clock that is further ahead of a table's last change says nothing about the rows in its log.
+const OUTAGE_S_MAX: i64 = 31 * 86_400;
 
 /// Serves this node's copies, and calls the nodes that have the others.
 pub struct LogReplicas {
@@ -121,17 +123,20 @@ impl LogReplicas {
         if content.end.is_some() {
             content.end = content.end.max(content.last_position());
         } else if content.lost_s.is_none() && self.node.membership.topology().members.len() == 1 {
-            content.lost_s = Some(self.times_until_now(table));
+            let max = log.horizon_s.unwrap_or_else(|| self.estimate_horizon_s(table));
+            content.lost_s = Some(Bounds { min: EARLIEST_LOST_S, max });
         }
         content
     }
 
-    /// Returns the times that the rows written to a table so far can have. The clock may be behind after a power loss.
-    fn times_until_now(&self, table: &str) -> Bounds<i64> {
+    /// Estimates the horizon of a log of release 0.2.0, which stored none. The clock may be wrong after a power loss.
+    fn estimate_horizon_s(&self, table: &str) -> i64 {
         let membership = &self.node.membership;
         let changed_ms = membership.catalog().current().entry(table).map_or(0, |entry| entry.changed_at);
-        let now_s = (membership.unix_ms().max(changed_ms) / 1000).cast_signed();
-        Bounds { min: EARLIEST_LOST_S, max: now_s + LOST_LEAD_S }
+        let changed_s = (changed_ms / 1000).cast_signed();
+        let now_s = (membership.unix_ms() / 1000).cast_signed();
+        let latest_s = if now_s - changed_s > OUTAGE_S_MAX { changed_s } else { now_s.max(changed_s) };
+        latest_s + HORIZON_LEAD_S
     }
 
     async fn read_copy(&self, node: &NodeId, log: &TableLog) -> Result<LogContent, Failure> {

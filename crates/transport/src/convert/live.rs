@@ -1,6 +1,6 @@
 //! Wire representation of small writes, and of the calls that replicate their logs.
 
-use overlay_cluster::tables::{ClosedLog, TableLog};
+use overlay_cluster::tables::{ClosedLog, LostRows, TableLog};
 use overlay_core::api::failure::Failure;
 use overlay_core::stats::Bounds;
 
@@ -10,7 +10,8 @@ use crate::services::{ForwardedRows, LogCall, LogOperation, LogReply, RejectedRo
 use crate::wire;
 use crate::wire::log_call::Operation;
 
-message! { TableLog as wire::TableLog { id, opened_by, nodes, first_segment } }
+message! { TableLog as wire::TableLog { id, opened_by, nodes, first_segment, horizon_s } }
+message! { LostRows as wire::LostRows { times_s, partition } }
 message! { ClosedLog as wire::ClosedLog { log, offset, is_gap, has_later_edits, deferred_s, lost_s, partition } }
 message! { LogCall as wire::LogCall { path, log, segment, operation } }
 message! { LogReply as wire::LogReply { segments, data } }

@@ -14,7 +14,7 @@ use overlay_cluster::jobs::Job;
 use overlay_cluster::publications::Publication;
 use overlay_cluster::tables::networks::stored_network;
 use overlay_cluster::tables::objects::{INSTRUMENTS_PREFIX, Object, is_object_name};
-use overlay_cluster::tables::{Origin, TableEntry, TableVersion};
+use overlay_cluster::tables::{LostRows, Origin, TableEntry, TableVersion};
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::api::sql_state::SqlState;
@@ -392,7 +392,7 @@ impl<'a> Restore<'a> {
                 self.edit(&staging, TableEdit::Create(table.schema.clone())).await?;
             }
             self.add_partitions(&staging, table).await?;
-            self.rename_or_merge(&staging, name).await?;
+            self.rename_or_merge(&staging, name, &snapshot.losses(table)).await?;
         }
         if !table.tags.is_empty() {
             self.edit(name, TableEdit::Tag { added: table.tags.clone(), removed: BTreeSet::new() }).await?;
@@ -404,11 +404,14 @@ impl<'a> Restore<'a> {
         Ok(())
     }
 
-    /// Moves the rows of a staging table to the table `name`, which a device may create at any moment.
-    async fn rename_or_merge(&self, staging: &str, name: &str) -> Result<(), Failure> {
+    /// Moves the rows of a staging table to the table `name`, which a device may create at any moment. They are never
+    /// visible there without the marks for `losses`.
+    async fn rename_or_merge(&self, staging: &str, name: &str, losses: &[LostRows]) -> Result<(), Failure> {
+        self.mark_lost(staging, losses).await?;
         match self.edit(staging, TableEdit::Rename(name.to_owned())).await {
             Ok(()) => eprintln!("restored {name}"),
             Err(failure) if failure.state == Some(SqlState::DuplicateTable) => {
+                self.mark_lost(name, losses).await?;
                 self.edit(name, TableEdit::MergeEarlier(staging.to_owned())).await?;
                 self.edit(staging, TableEdit::Remove).await?;
                 eprintln!("restored {name}, and merged it with the rows that have arrived since");
@@ -416,6 +419,13 @@ impl<'a> Restore<'a> {
             Err(failure) => return Err(failure),
         }
         Ok(())
+    }
+
+    async fn mark_lost(&self, name: &str, losses: &[LostRows]) -> Result<(), Failure> {
+        if losses.is_empty() {
+            return Ok(());
+        }
+        self.edit(name, TableEdit::MarkLost(losses.to_vec())).await
     }
 
     async fn add_partitions(&self, name: &str, table: &Table) -> Result<(), Failure> {

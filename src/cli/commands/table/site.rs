@@ -86,7 +86,11 @@ pub async fn run(client: &Client, args: SiteArgs) -> Result<Exit, CliError> {
     for Problem { text, remedy } in site::problems(&cluster, &table).await.unwrap_or_default() {
         eprintln!("warning: {text}; {remedy}");
     }
-    Ok(Exit::OK)
+    let is_partial = sites.iter().any(|site| site.is_partial);
+    if is_partial {
+        eprintln!("warning: some readings are lost, so sites or their times may be missing; see `overlay doctor`");
+    }
+    Ok(if is_partial && site.is_none() { Exit::PARTIAL } else { Exit::OK })
 }
 
 /// Returns the mistakes in all tables that describe sites, except in those that cannot be read.

@@ -37,8 +37,10 @@ export function SiteTable({ table }: { table: string }) {
       onInput={(event) => setSearch(event.currentTarget.value)}
     />
   );
+  const loss = matches?.some((site) => site.is_partial) ? "; may be incomplete, because readings are lost" : "";
+  const note = matches && shown + count(matches.length, "site") + loss;
   return (
-    <Card title="Sites" note={matches && shown + count(matches.length, "site")} actions={input} class="grow site-table">
+    <Card title="Sites" note={note} actions={input} class="grow site-table">
       {!matches ? (
         <Pending request={request} what="the sites" />
       ) : matches.length === 0 ? (

@@ -17,6 +17,8 @@ export interface Site {
   parameters: string[];
   first_utc: string | null;
   last_seen: string | null;
+  /** Whether the network has lost readings, which may have had other sites or times. */
+  is_partial?: boolean;
 }
 
 /** Returns the sites in the order of their names. */

@@ -123,7 +123,7 @@ impl Choice {
     fn candidates_sql(&self, parameter: &str, sensor: &[Hour], period_s: [i64; 2]) -> String {
         let [from, to] = period_s.map(format_utc);
         format!(
-            "SELECT site_id, site_name, {} AS distance_km FROM {}
+            "SELECT site_id, site_name, {} AS distance_km FROM {}(skip_lost => true)
             WHERE strpos(',' || parameters::text || ',', {}) > 0
                 AND last_utc >= '{from}'::timestamptz AND first_utc < '{to}'::timestamptz
             ORDER BY distance_km NULLS LAST, site_id",

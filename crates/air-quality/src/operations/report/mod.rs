@@ -55,7 +55,8 @@ impl Request {
         let mut found = self.read(cluster, wanted, &adjustments, now_s).await?;
         let mut stored = Vec::new();
         if found.as_ref().is_none_or(|report| self.month.is_none() && !report.is_over) {
-            stored = rows::months(cluster, &tables).await?;
+            let (months, loss) = rows::months(cluster, &tables, None).await?;
+            stored = months;
             if self.month.is_none() {
                 for month in fallbacks(&stored, newest) {
                     if month == newest && found.is_some() {
@@ -65,6 +66,13 @@ impl Request {
                         found = Some(report);
                         break;
                     }
+                }
+                // The latest month with readings may be a lost one.
+                let since = found.as_ref().map(|report| report.month);
+                if loss.is_some()
+                    && let (_, Some(failure)) = rows::months(cluster, &tables, since).await?
+                {
+                    return Err(failure.into());
                 }
             }
         }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use overlay_air_rules::DAY_S;
 use overlay_air_rules::month::Month;
 use overlay_core::Date;
-use overlay_core::supporting::SITE_EDITS;
+use overlay_core::api::failure::Failure;
 use serde::Deserialize;
 
 use super::request::Request;
@@ -13,7 +13,7 @@ use crate::operations::calibration::{self, Calibration, distance_sql, format_utc
 use crate::operations::cluster::Cluster;
 use crate::operations::error::Result;
 use crate::operations::flag::{self, Rule};
-use crate::operations::tables::{SupportingTable, Tables, view};
+use crate::operations::tables::{Tables, view};
 use crate::sql_text::{identifier, literal};
 
 /// The columns that start every row of days and of hours. NULL is an empty string.
@@ -90,33 +90,19 @@ pub struct HiddenSite {
     pub site_status: String,
 }
 
-/// Returns the retired sites that an edit has made private, and no later one outdoor. Retiring must not publish them.
-async fn retired_private_sites(cluster: &dyn Cluster, tables: &Tables<'_>) -> Result<Vec<HiddenSite>> {
-    let edits = SupportingTable::find(cluster, &tables.name, SITE_EDITS)?;
-    if !edits.exists() {
-        return Ok(Vec::new());
-    }
-    let sql = format!(
-        "SELECT site_id, 'private' AS site_status FROM (
-            SELECT site_id::text AS site_id, lower(trim(site_status::text)) AS status, edited_utc FROM {}
-        ) AS edits
-        WHERE site_id IN (SELECT site_id FROM {} WHERE site_status = 'retired')
-            AND status NOT IN ('', 'indoor', 'retired')
-        GROUP BY site_id
-        HAVING first_value(status ORDER BY edited_utc DESC NULLS LAST, status = 'outdoor') <> 'outdoor' ORDER BY 1",
-        identifier(&edits.name),
-        tables.view("site_details"),
-    );
-    cluster.rows(sql).await
-}
-
 pub async fn adjustments(cluster: &dyn Cluster, tables: &Tables<'_>, parameter: &str) -> Result<Adjustments> {
     // Only the first view scans the readings.
-    let sites = tables.view(if tables.readings_have_status() { "site_states" } else { "site_details" });
+    let states = tables.view("site_states") + "(skip_lost => true)";
+    let sites = if tables.readings_have_status() { states } else { tables.view("site_details") };
     let sql =
         format!("SELECT site_id, site_status FROM {sites} WHERE site_status NOT IN ('outdoor', 'retired') ORDER BY 1");
     let mut hidden_sites: Vec<HiddenSite> = cluster.rows(sql).await?;
-    hidden_sites.extend(retired_private_sites(cluster, tables).await?);
+    let sql = format!(
+        "SELECT site_id, 'private' AS site_status FROM {} WHERE stays_private ORDER BY 1",
+        tables.view("site_details")
+    );
+    let private_sites: Vec<HiddenSite> = cluster.rows(sql).await?;
+    hidden_sites.extend(private_sites);
     Ok(Adjustments {
         hidden_sites,
         flags: flag::covering(cluster, &tables.name, Some(parameter), None).await?,
@@ -158,21 +144,33 @@ pub async fn hours(cluster: &dyn Cluster, request: &Request, month: Month) -> Re
     cluster.rows(sql).await
 }
 
-/// Returns the months, in UTC, in which a network has rows that are not lost.
-pub async fn months(cluster: &dyn Cluster, tables: &Tables<'_>) -> Result<Vec<Month>> {
+/// Returns the months, in UTC, in which a network has rows that are not lost, optionally only `since` one. Also returns the
+/// failure that describes any lost rows of that time.
+pub async fn months(
+    cluster: &dyn Cluster,
+    tables: &Tables<'_>,
+    since: Option<Month>,
+) -> Result<(Vec<Month>, Option<Failure>)> {
+    #[derive(Deserialize)]
+    struct Row {
+        first_day: Option<String>,
+    }
+    let mut first_loss = None;
     let mut first_days = BTreeSet::new();
     for table in &tables.members {
-        let sql = format!(
-            "SELECT DISTINCT date_trunc('month', {0}::timestamp)::date AS first_day FROM {1}
-            WHERE skip_lost(to_unixtime({0}::timestamp))",
-            identifier(&table.layout.time.name),
-            identifier(&table.name)
+        let time = identifier(&table.layout.time.name);
+        let complete = format!(
+            "SELECT DISTINCT date_trunc('month', {time}::timestamp)::date AS first_day FROM {} WHERE {}",
+            identifier(&table.name),
+            since.map_or("true".to_owned(), |month| format!("{time} >= '{}'", month.first()))
         );
+        let surviving = format!("{complete} AND skip_lost(to_unixtime({time}::timestamp))");
+        let (rows, loss) = cluster.surviving_rows::<Row>([complete, surviving]).await?;
+        first_loss = first_loss.or(loss);
         // A wrong clock can give a year that is out of range.
-        let dates: Vec<String> = cluster.values(sql).await?;
-        first_days.extend(dates.iter().filter_map(|text| text.parse::<Date>().ok()));
+        first_days.extend(rows.into_iter().filter_map(|row| row.first_day?.parse::<Date>().ok()));
     }
-    Ok(first_days.into_iter().map(Month::of).collect())
+    Ok((first_days.into_iter().map(Month::of).collect(), first_loss))
 }
 
 /// Returns the parameters that have readings in a month.

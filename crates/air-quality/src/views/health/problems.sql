@@ -3,7 +3,7 @@ sites AS (
   SELECT site_id::text AS site_id, site_name, is_ambient, is_in_service, parameters::text AS parameters, interval_s,
     {at_s} AS at_s, to_unixtime(first_utc) AS began_s, to_unixtime(coalesce(last_seen, first_utc)) AS seen_s,
     max(to_unixtime(coalesce(last_seen, first_utc))) OVER () AS network_seen_s
-  FROM {site_states} WHERE first_utc IS NOT NULL
+  FROM {site_states}(skip_lost => true) WHERE first_utc IS NOT NULL
 ),
 findings AS (
   SELECT sites.site_id, site_name, {site_problems} OVER (PARTITION BY sites.site_id) AS finding

@@ -353,6 +353,14 @@ impl TableApi {
             })
             .with_purpose(Purpose::Move { from: name, to }),
             TableEdit::MergeEarlier(source) => merge::plan(transaction, source, caller).await?,
+            TableEdit::MarkLost(losses) => {
+                // A repair would copy that partition, which may belong to any table.
+                let mut losses = losses.clone();
+                if caller.is_restricted() {
+                    losses.iter_mut().for_each(|lost| lost.partition = None);
+                }
+                Plan::new(move |catalog, author| catalog.mark_lost(name, &losses, author))
+            }
             TableEdit::Retain(retention) => expiry::plan_retention(transaction, *retention).await?,
             TableEdit::Create(schema) => {
                 // A view reads every table that it names, and only CREATE VIEW checks that the caller may.
@@ -417,7 +425,7 @@ fn target_of(edit: &TableEdit) -> Target {
         TableEdit::Remove => Target::Hidden { keeps_rows: false },
         TableEdit::Rename(_) | TableEdit::Create(_) | TableEdit::Tag { .. } => Target::Hidden { keeps_rows: true },
         TableEdit::Retain(_) | TableEdit::Declare(_) => Target::Visible { keeps_rows: true },
-        TableEdit::Undo(_) | TableEdit::MergeEarlier(_) => Target::NotConfigured,
+        TableEdit::Undo(_) | TableEdit::MergeEarlier(_) | TableEdit::MarkLost(_) => Target::NotConfigured,
         TableEdit::Purge | TableEdit::Resolve { .. } | TableEdit::AbandonLog { .. } => Target::Entry,
     }
 }

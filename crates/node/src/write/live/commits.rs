@@ -23,6 +23,7 @@ use super::key_index::{ALL_TIMES, contains, overlap};
 use super::returned_rows::upsert_into_stored;
 use super::tail::{Segment, arrival_ms};
 use super::widening::WiderColumns;
+use crate::replicas::logs::HORIZON_LEAD_S;
 use crate::write::adoption::Target;
 use crate::write::maintenance::lost_partitions::replace_by_gaps;
 use crate::write::plan::upsert::{self, Keys};
@@ -61,6 +62,7 @@ pub async fn create_table(
     let plan = Plan::new(|catalog, author| {
         let mut proposal = catalog.create(name, schema.clone(), author)?;
         proposal.open_log(id, log_nodes(writer)?);
+        proposal.set_log_horizon(first_horizon_s(writer, author.unix_ms));
         Ok::<_, Failure>(proposal)
     });
     let committed = transaction.commit(plan).await?;
@@ -142,9 +144,27 @@ pub async fn open_log(writer: &TableWriter, name: &str, id: u64, base: &Stamp) -
     if transaction.catalog().entry(name).is_none_or(|entry| entry.stamp != *base) {
         return Err(changed_meanwhile(name));
     }
-    let plan = Plan::new(|catalog, author| Ok::<_, Failure>(catalog.open_log(name, id, log_nodes(writer)?, author)?));
+    let plan = Plan::new(|catalog, author| {
+        let mut proposal = catalog.open_log(name, id, log_nodes(writer)?, author)?;
+        proposal.set_log_horizon(first_horizon_s(writer, author.unix_ms));
+        Ok::<_, Failure>(proposal)
+    });
     let committed = transaction.commit(plan).await?;
     listed_log(&committed.catalog, name, id)
+}
+
+/// Returns the horizon of a new log. Only a single node needs one, because it has no other copy to wait for.
+fn first_horizon_s(writer: &TableWriter, unix_ms: u64) -> Option<i64> {
+    let is_single = writer.node.membership.topology().members.len() == 1;
+    is_single.then_some((unix_ms / 1000).cast_signed() + HORIZON_LEAD_S)
+}
+
+/// Changes the horizon of the open log `id`, which must not be flushing.
+pub async fn move_horizon(writer: &TableWriter, name: &str, id: u64, horizon_s: i64) -> Result<(), Failure> {
+    let transaction = begin(writer, live_change(writer, name, Target::Entry)?).await?;
+    listed_log(transaction.catalog(), name, id)?;
+    let plan = Plan::new(|catalog, author| catalog.move_log_horizon(name, horizon_s, author));
+    transaction.commit(plan).await.map(drop)
 }
 
 /// Returns the nodes for the copies of a new log, or fails if too few can take one.

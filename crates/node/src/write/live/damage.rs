@@ -1,4 +1,4 @@
-//! Repairs what damage the Leader can, and reports the rest. `docs/design/unattended.md#damage` explains the design.
+//! Repairs damaged files on the Leader, or reports them. `docs/design/unattended.md#damage` explains the design.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -33,7 +33,7 @@ use crate::write::writer::{JobSize, TableWriter};
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The delay after a repair has failed.
 const RETRY_DELAY: Duration = Duration::from_secs(60);
-/// How long damage that was repaired is reported, as the first sign of a failing disk.
+/// The time for which repaired damage is reported, as the first sign of a failing disk.
 const REPORT_TIME: Duration = Duration::from_secs(3600);
 const REMEDY: &str = "Replace the card or disk if this happens again.";
 
@@ -93,18 +93,29 @@ pub async fn watch(loader: &PartitionLoader, tails: &Tails) -> Infallible {
 /// Raises a problem for each of the latest `lost` partitions and gaps from damage, and returns their subjects.
 fn report(writer: &TableWriter, name: &str, entry: &TableEntry, lost: &BTreeSet<PartitionId>) -> Vec<String> {
     let Some(version) = entry.current() else { return Vec::new() };
-    let restore = "To get the rows back from a backup, run `overlay restore BACKUP --repair`.";
+    let restore = "The next scheduled backup restores the rows if it has them, and Repair in the console does so now. \
+        For another backup, run `overlay restore BACKUP --repair`.";
     let abandon = format!("To accept the loss and remove the mark, run `overlay table resolve {name} --abandon-log`.");
     let mut losses = Vec::new();
     for closed in &entry.closed_logs {
         let step = if closed.partition.is_some() { restore } else { abandon.as_str() };
-        losses.extend(closed.lost_s.map(|times| (times, step)));
+        // No node will return with the rows of such a gap.
+        if closed.lost_s.is_some() || (closed.is_gap && closed.log.nodes.is_empty()) {
+            losses.push((closed.lost_s.unwrap_or(ALL_TIMES), step));
+        }
     }
     for partition in version.partitions.iter().filter(|partition| lost.contains(&partition.metadata.id)) {
         losses.push((partition_times(&version.schema, partition), restore));
     }
     losses.sort_by_key(|(times, _)| times.max);
     let mut subjects = Vec::new();
+    if losses.len() > PROBLEMS_PER_KIND_MAX / 2 {
+        // The subject changes with the count, so that new damage to an old file causes a message too.
+        let subject = format!("{name} at {} different times", losses.len());
+        let message = format!("Damaged files have lost rows of table {subject}. Only the latest are listed.");
+        writer.node.problems().raise(ProblemKind::Damage, &subject, message, "Replace the card or disk.");
+        subjects.push(subject);
+    }
     for (times, step) in losses.into_iter().rev().take(PROBLEMS_PER_KIND_MAX / 2) {
         let subject = if times == ALL_TIMES { name.to_owned() } else { format!("{name} {}", describe_times(times)) };
         let message = format!(

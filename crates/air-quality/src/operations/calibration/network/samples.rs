@@ -81,7 +81,7 @@ impl<'a> Colocations<'a> {
             usable_hours(request, window)
         );
         let mut found: Vec<Colocation> = cluster.rows(sql).await?;
-        let states = view(&request.table, "site_states");
+        let states = view(&request.table, "site_states") + "(skip_lost => true)";
         let private: Vec<String> =
             cluster.values(format!("SELECT site_id FROM {states} WHERE site_status = '{PRIVATE}'")).await?;
         found.retain(|it| request.uses(&it.monitor) && !private.contains(&it.monitor) && !private.contains(&it.sensor));

@@ -16,6 +16,7 @@ use overlay_storage::points::{self, Points};
 use tokio::time::Instant;
 
 use super::{Authorized, OPERATION, OpenLog, TableTask};
+use crate::replicas::logs::HORIZON_LEAD_S;
 use crate::write::fence::Fence;
 use crate::write::live::classify::{Access, Classifier, Decision, SERIES_MAX, upsert_fields};
 use crate::write::live::commits;
@@ -242,8 +243,28 @@ impl TableTask {
         if self.log.is_none() {
             Box::pin(self.open_log(schema, Some(&entry.stamp))).await?;
         }
+        if let Some((id, horizon_s)) = self.next_horizon(&changes) {
+            // A flush that fails is logged and repeated, and need not fail this write.
+            let _ = self.finish_background_flush().await;
+            Box::pin(commits::move_horizon(&writer, &name, id, horizon_s)).await?;
+            self.drop_flushed();
+        }
         self.append(changes, record).await?;
         Ok(decisions)
+    }
+
+    /// Returns the id of the log and its new horizon, if `changes` pass the present one or that is needlessly far ahead.
+    fn next_horizon(&self, changes: &Changes) -> Option<(u64, i64)> {
+        let log = self.log.as_ref()?;
+        let horizon_s = log.entry.horizon_s?;
+        let mut newest_s = gaps::label(&log.schema, changes, None).record_s.max;
+        for times in log.segments.iter().filter_map(|segment| segment.times_s) {
+            newest_s = newest_s.max(times.max);
+        }
+        let now_s = (self.writer.node.membership.unix_ms() / 1000).cast_signed();
+        let next_s = newest_s.max(now_s).saturating_add(HORIZON_LEAD_S);
+        let must_move = newest_s > horizon_s || horizon_s > next_s.saturating_add(HORIZON_LEAD_S);
+        must_move.then_some((log.entry.id, next_s))
     }
 
     /// Stores an edit for each site that the written or overwritten readings call private; see [`crate::write::privacy`].

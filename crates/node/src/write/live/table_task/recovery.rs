@@ -14,9 +14,11 @@ use overlay_storage::rows::sort_rows;
 use tokio::time::Instant;
 
 use super::{OPERATION, OpenLog, TableTask};
+use crate::replicas::logs::HORIZON_LEAD_S;
 use crate::write::live::CHECK_INTERVAL;
 use crate::write::live::commits;
 use crate::write::live::deferral::unavailable_partitions;
+use crate::write::live::gaps::label;
 use crate::write::live::tail::Segment;
 use crate::write::maintenance::lost_partitions::replace_by_gaps;
 use crate::write::writer::JobSize;
@@ -71,11 +73,18 @@ impl TableTask {
     async fn recover(&mut self, log: &TableLog, schema: &TableSchema) -> Result<(Vec<Segment>, ClosedLog), Failure> {
         let name = &self.queue.table;
         let content = self.writer.logs.read(name, log).await;
-        let closed = content.closing(log);
+        let mut closed = content.closing(log);
         let mut by_segment: BTreeMap<u64, (Vec<Changes>, u64)> = BTreeMap::new();
         for ((number, end), rows) in content.records {
             let (records, bytes) = by_segment.entry(number).or_default();
-            records.push(Changes::from_record(&rows));
+            let changes = Changes::from_record(&rows);
+            if log.horizon_s.is_none()
+                && let Some(lost) = closed.lost_s.as_mut().filter(|lost| lost.min == EARLIEST_LOST_S)
+            {
+                // The end is an estimate, and the intact records show how far the clocks of the writers were ahead.
+                lost.max = lost.max.max(label(schema, &changes, None).record_s.max.saturating_add(HORIZON_LEAD_S));
+            }
+            records.push(changes);
             *bytes = end.max(*bytes);
         }
         let mut segments = Vec::new();
