@@ -5,6 +5,7 @@
 //! - `arguments`, `help` and `commands` define and implement the commands.
 //! - `target` resolves the configuration and node that a command addresses, and `access` how it connects.
 //! - `local_state` and `unconfigured` support clusters without a configuration file.
+//! - `config_copy` repairs a damaged configuration file.
 //! - `spawn` starts and stops node processes, and `memory` fits them and the commands to the machine.
 //! - `sandbox` runs a temporary cluster, and `page` writes HTML pages with charts.
 //! - `error` and `interrupt` handle errors and Ctrl-C.
@@ -16,6 +17,7 @@ mod stdout;
 mod access;
 mod arguments;
 mod commands;
+mod config_copy;
 mod empty_result;
 mod error;
 mod help;
@@ -81,6 +83,9 @@ fn run_command_line() -> ExitCode {
         arguments.common.config = file;
     }
     let common = &arguments.common;
+    if !is_self_contained(&arguments.command) {
+        config_copy::repair(&common.config_path());
+    }
     let outcome = match arguments.command {
         Command::Demo(demo) => commands::demo::run(&demo),
         Command::Init(init) => commands::init::run(common, init),

@@ -76,6 +76,7 @@ class Sites(unittest.TestCase):
         lines = ["sensor,time,name,lat,lon,state", f"0,{at(0)},Depot,1.5,1.5,indoor"]
         edits = []
         last_edited_status = {}
+        last_edited_privacy = {}
         for site, history in histories.items():
             for index, hour in enumerate(sorted(generator.sample(hours, generator.randrange(4)))):
                 stated = properties()
@@ -86,6 +87,8 @@ class Sites(unittest.TestCase):
                 history.append((hour, *stated))
                 if stated[2] and hour <= 12:
                     last_edited_status[site] = STATUSES[stated[2]]
+                    if STATUSES[stated[2]] in ("outdoor", "private"):
+                        last_edited_privacy[site] = STATUSES[stated[2]]
                 row = [site, at(hour) if hour >= 0 else None, *cells(*stated), at(len(edits))]
                 edits.append("(" + ", ".join("NULL" if cell is None else f"'{cell}'" for cell in row) + ")")
         self.load("places", lines, "--time time")
@@ -101,6 +104,8 @@ class Sites(unittest.TestCase):
         expected = [(site, *replay(history, 12)) for site, history in histories.items()]
         # A site is also private now if its last edit says so, whatever the start of that edit.
         expected = [(*row[:-1], "private") if last_edited_status.get(row[0]) == "private" else row for row in expected]
+        # An edit to indoor or retired does not let another row publish it.
+        expected = [(*row[:-1], last_edited_privacy.get(row[0], "outdoor")) if row[-1] == "outdoor" else row for row in expected]
         self.assertEqual(self.rows_of(f"SELECT site_id::text::int, {SITE} FROM town_sites ORDER BY 1"), expected)
 
     def test_dated_row_starts_with_the_local_day(self):

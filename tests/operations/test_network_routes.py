@@ -114,13 +114,18 @@ def test_a_preview_publishes_nothing_and_a_title_is_limited(cluster):
 
 def test_retiring_a_private_site_keeps_its_past_out_of_reports(cluster):
     token = cluster.writer
-    statuses = {"stays_hidden": ["private", "retired"], "shown_again": ["private", "outdoor", "retired"]}
+    statuses = {"stays_hidden": ["private", "retired"], "shown_again": ["private", "outdoor", "retired"], "listed_home": ["retired"]}
     lines = [f"past,sensor={site} pm25={5 + hour % 7} {1717200000 + hour * 3600}" for site in statuses for hour in range(24)]
     assert cluster.http(cluster.state("A"), "/write?precision=s", token, "\n".join(lines))[0] == 204
-    cluster.run("table", "declare", "past", "--site=sensor", "--interval=1h", "--value=pm25=pm25:UG/M3")
+    (cluster.dir / "places.csv").write_text("sensor,day,status\nlisted_home,2024-05-01,outdoor\nlisted_home,2024-07-15,private\n")
+    cluster.run("import", "places.csv")
+    cluster.run(*"table declare past --site=sensor --interval=1h --value=pm25=pm25:UG/M3 --sites=places --site-status=status".split())
     for site, changes in statuses.items():
         for day, status in enumerate(changes, 1):
             cluster.run("site", "past", site, f"--status={status}", f"--from=2024-08-0{day}")
     wait_until(lambda: {site["site_status"] for site in call(cluster, "sites/past", token)} == {"retired"})
-    report = call(cluster, "report/past?parameter=pm25&month=2024-06", token)["html"]
-    assert [site for site in statuses if site in report] == ["shown_again"]
+    cluster.run("site", "past", "stays_hidden", "--reset")
+    reader = cluster.token("of_past", "read", "green", "--table=past")
+    for caller in token, reader:
+        report = call(cluster, "report/past?parameter=pm25&month=2024-06", caller)["html"]
+        assert [site for site in statuses if site in report] == ["shown_again"]

@@ -1,6 +1,7 @@
 // Tests the prompt to schedule backups, and their section of the settings.
 
-import { rm } from "node:fs/promises";
+import { readdir, readFile, rm, writeFile } from "node:fs/promises";
+import { join } from "node:path";
 import { Cluster } from "./cluster";
 import { button, expect, test } from "./fixtures";
 
@@ -24,4 +25,31 @@ test("asks for backups, schedules them, and explains a missing disk", ({ page },
     await button(card, "Stop backups").click();
     await button(page.getByRole("dialog"), "Stop").click();
     await expect(card).toContainText("No backup is scheduled");
+  }));
+
+test("makes every site private if no backup has the damaged edits", ({ page }, info) =>
+  Cluster.runSingleNode(async (cluster) => {
+    await cluster.importCsv("air", ["time,sensor,pm25", "2024-06-01 12:00,home,4", "2024-06-01 12:00,park,5"]);
+    await cluster.overlay(..."table declare air --site sensor --value pm25 --interval 1h".split(" "));
+    await cluster.overlay("backup", info.outputPath("stick"), "--every", "1d");
+    await cluster.overlay("site", "air", "home", "--status", "private");
+    await cluster.overlay("device", "add", "line-protocol", "shed");
+    await cluster.overlay("publish", "air");
+    await cluster.overlay("down");
+    for (const name of await readdir(cluster.directory, { recursive: true })) {
+      const file = join(cluster.directory, name);
+      if (name.endsWith(".parquet") && (await readFile(file)).includes("edited_utc")) await writeFile(file, "damaged");
+    }
+    await cluster.up();
+    await expect.poll(async () => JSON.stringify(await cluster.get("problems"))).toContain("air_site_edits");
+
+    await page.goto(`${cluster.url}/#session=${cluster.token}`);
+    await page.getByRole("navigation").getByRole("link", { name: "Settings" }).click();
+    await button(page, "Repair").click();
+    await expect(page.getByText("The repair has started")).toBeVisible();
+    await page.screenshot({ path: info.outputPath("damage.png") });
+    await button(page, "Set up the sites again").click();
+    await button(page, "Make all private").click();
+    await expect(page.getByText("Every site is private now")).toBeVisible();
+    expect(await cluster.overlay("site", "air")).toMatch(/home +private.*park +private.*shed +private/s);
   }));

@@ -95,7 +95,7 @@ export class Cluster {
     this.url = new URL(this.invitation).origin;
   }
 
-  private async up() {
+  async up() {
     await this.overlay("up", "--detach");
     const link = /(https?:\S+)\/#session=(\S+)/.exec(await this.overlay("console"))!;
     [this.url, this.token] = [link[1]!, link[2]!];

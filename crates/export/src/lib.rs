@@ -2,7 +2,7 @@
 //!
 //! - [`archive`] writes and reads the files of a backup, and [`snapshot`] describes its tables.
 //! - [`backup`] copies the tables of a cluster to one.
-//! - [`restore`] plans the writes that load one.
+//! - [`restore`] plans the writes that load one, and [`repair`] uploads single files from it.
 //! - [`row_count`] compares a list of partitions with the result of a query.
 //! - [`delta`] writes a Delta Lake table.
 //! - `store` opens the location of a backup or a Delta table.
@@ -24,6 +24,7 @@
 pub mod archive;
 pub mod backup;
 pub mod delta;
+pub mod repair;
 pub mod restore;
 pub mod row_count;
 pub mod snapshot;

@@ -123,6 +123,11 @@ impl Node {
         self.http_address.as_deref()
     }
 
+    /// Tells the operator about damage that was repaired before the node started.
+    pub fn report_recovery(&self, message: String) {
+        self.context.membership.state_dir().disk().report_recovery(message);
+    }
+
     /// Records the path of this process's log file, so that clients can read it.
     pub fn set_log_path(&self, path: PathBuf) {
         self.log.set_path(path);

@@ -20,7 +20,7 @@ use crate::cli::arguments::{ADVERTISE_VARIABLE, GlobalArgs, ID_VARIABLE, NodeArg
 use crate::cli::error::{CliError, Exit};
 use crate::cli::memory::MachineMemory;
 use crate::cli::target::Target;
-use crate::cli::{local_state, unconfigured};
+use crate::cli::{config_copy, local_state, unconfigured};
 
 /// Number of tasks that an I/O thread runs between polls for new events. Each poll costs about a microsecond.
 const EVENT_INTERVAL: u32 = 8;
@@ -167,6 +167,16 @@ async fn serve(
 ) -> Result<(), CliError> {
     let to_cli_error = |error: overlay_node::NodeError| target.node_error(&error);
     node.enable_memory_monitor();
+    // Other members would report a node that does not start.
+    if target.config.processes.len() == 1 {
+        let path = global_args.config_path();
+        if let Some(message) = config_copy::take_report(&path) {
+            node.report_recovery(message);
+        }
+        if let Err(error) = config_copy::save(&path) {
+            tracing::warn!(%error, "cannot keep a copy of the configuration");
+        }
+    }
     if let Ok(program) = std::env::current_exe() {
         let options = global_args.has_config_file().then(|| vec!["--config".into(), global_args.config.clone().into()]);
         node.set_command_line(CommandLine { program, options: options.unwrap_or_default() });

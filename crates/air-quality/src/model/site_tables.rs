@@ -148,10 +148,13 @@ impl SiteTable {
 
 /// Returns the query of `TABLE_site_details`: the properties that `tables` give to each site now, and the time of its last
 /// dated change. If the last edit of a status says private, it prevails even over one with a later start.
+///
+/// `stays_private` ignores the statuses indoor and retired, because only outdoor ends the privacy of a site.
 pub fn present(tables: &[SiteTable]) -> String {
     if tables.is_empty() {
         return "SELECT NULL::text AS site_id, NULL::text AS site_name, NULL::float8 AS latitude,
-            NULL::float8 AS longitude, NULL::text AS site_status, to_timestamp_seconds(0) AS since_utc WHERE false"
+            NULL::float8 AS longitude, NULL::text AS site_status, to_timestamp_seconds(0) AS since_utc,
+            false AS stays_private WHERE false"
             .to_owned();
     }
     let order = ["start_s", "is_edit", "edited", &status_rank("status"), "north", "east", "name"]
@@ -164,11 +167,17 @@ pub fn present(tables: &[SiteTable]) -> String {
         true => "start_s IS NULL OR start_s <= to_unixtime(now())",
         false => "true",
     };
+    let decides_privacy = format!("status IN ('{OUTDOOR}', '{PRIVATE}')");
+    let private_at = format!("max(edited) FILTER (WHERE status = '{PRIVATE}')");
+    let has_private_edit = format!("{private_at} = max(edited) FILTER (WHERE {decides_privacy})");
     format!(
         "SELECT id AS site_id, {name} AS site_name, {north} AS latitude, {east} AS longitude,
-            CASE WHEN max(edited) FILTER (WHERE status = '{PRIVATE}') = max(edited) FILTER (WHERE status IS NOT NULL)
+            CASE WHEN {private_at} = max(edited) FILTER (WHERE status IS NOT NULL)
+                    OR ({has_private_edit} AND {status} = '{OUTDOOR}')
                 THEN '{PRIVATE}' ELSE {status} END AS site_status,
-            to_timestamp_seconds(max(start_s)) AS since_utc
+            to_timestamp_seconds(max(start_s)) AS since_utc,
+            ({has_private_edit} OR last_value(status ORDER BY ({decides_privacy}) IS TRUE, {order}) = '{PRIVATE}')
+                IS TRUE AS stays_private
         FROM ({}) AS stated WHERE {has_started} GROUP BY id",
         Vec::from_iter(tables.iter().map(SiteTable::rows)).join(" UNION ALL ")
     )

@@ -1,24 +1,14 @@
 //! `overlay restore --repair`: replaces the files that the cluster cannot read by their copies in a backup.
-//!
-//! An id stands for the same rows in every snapshot, so a repair needs no particular snapshot.
-
-use std::time::Duration;
 
 use overlay_client::Client;
 use overlay_cluster::tables::{Origin, TableEntry};
-use overlay_core::PartitionId;
-use overlay_core::api::failure::Failure;
 use overlay_core::plural::plural;
 use overlay_export::archive::Archive;
-use overlay_export::backup::{STATUS_TIMEOUT, is_unavailable};
-use overlay_storage::PartitionReplica;
+use overlay_export::repair::{fill_gap, is_readable, replace};
 
 use crate::cli::commands::table::to_cli_error;
 use crate::cli::error::{CliError, Exit};
 
-/// With [`POLL_PAUSE`], 30 s. A node tries to load a partition at least every 10 s.
-const POLLS_MAX: u32 = 120;
-const POLL_PAUSE: Duration = Duration::from_millis(250);
 const NOT_IN_BACKUP: &str = "the backup has no intact copy of this version; see docs/operate/backup.md#repair";
 
 /// Counts the partitions that the cluster could not read.
@@ -93,41 +83,4 @@ pub async fn repair_table(
         outcome.lost += 1;
     }
     Ok(outcome)
-}
-
-/// Uploads a partition that a gap has replaced, and returns whether the Leader then ends the gap in time.
-async fn fill_gap(client: &Client, replica: &PartitionReplica) -> Result<bool, Failure> {
-    for _ in 0..POLLS_MAX {
-        client.offer_replica(replica).await?;
-        tokio::time::sleep(POLL_PAUSE).await;
-        let entries = client.list_for_write().await?;
-        if entries.iter().flat_map(|(_, entry)| &entry.closed_logs).all(|gap| gap.partition != Some(replica.id())) {
-            return Ok(true);
-        }
-    }
-    Ok(false)
-}
-
-/// Uploads a partition, and returns whether the cluster then serves it in time.
-async fn replace(client: &Client, replica: &PartitionReplica) -> Result<bool, Failure> {
-    let label = replica.id().to_string();
-    for _ in 0..POLLS_MAX {
-        // The Leader declines the file until it learns that the other nodes have none.
-        client.offer_replica(replica).await?;
-        let partitions = client.status(STATUS_TIMEOUT).await?.partitions;
-        let is_served = partitions.iter().any(|status| status.partition == label && !status.replica_nodes.is_empty());
-        if is_served && is_readable(client, replica.id()).await? {
-            return Ok(true);
-        }
-        tokio::time::sleep(POLL_PAUSE).await;
-    }
-    Ok(false)
-}
-
-async fn is_readable(client: &Client, id: PartitionId) -> Result<bool, Failure> {
-    match client.download_partition(&id).await {
-        Ok(_) => Ok(true),
-        Err(failure) if is_unavailable(&failure) => Ok(false),
-        Err(failure) => Err(failure),
-    }
 }

@@ -5,16 +5,21 @@
 use std::path::Path;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use overlay_client::Client;
 use overlay_cluster::jobs::{BackupTask, Job, Progress};
+use overlay_core::PartitionId;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_export::ExportError;
 use overlay_export::archive::Archive;
 use overlay_export::backup::{Backup, BackupError, Verification};
+use overlay_export::repair;
 use overlay_runtime::problems::{ProblemKind, Problems};
 use parking_lot::Mutex;
 use tokio::time::Instant;
+
+use crate::write::writer::TableWriter;
 
 /// A backup is overdue when it has been due for this long. That is twice the time limit of a run.
 const OVERDUE_AFTER: Duration = Duration::from_secs(3600);
@@ -23,7 +28,7 @@ const RESCUE_PAUSE: Duration = Duration::from_secs(3600);
 /// The cause can name a path or quote a server, so only administrators see it.
 const REMEDY: &str = "The console's Settings show the owner why. Remove the cause, and choose Back up now there.";
 
-/// What the Leader knows about the backup job, beyond the catalog.
+/// The Leader's in-memory state of the backup job.
 #[derive(Default)]
 pub struct Backups(Mutex<State>);
 
@@ -122,21 +127,25 @@ pub async fn prepare(task: &BackupTask) -> Result<(), Failure> {
     created.map(drop).map_err(|error| to_failure(Reason::InvalidQuery, &error))
 }
 
-/// Adds a snapshot and describes it. Records in `progress` whether it lacks rows.
+/// Repairs lost partitions, adds a snapshot and describes it. Records in `progress` whether it lacks rows.
 ///
 /// # Errors
 /// Also fails if the snapshot lacks rows, unless an earlier run has reported that the cluster has lost them.
 pub async fn run(
     client: &Client,
     task: &BackupTask,
-    state_dir: &Path,
+    writer: &TableWriter,
     progress: &mut Progress,
 ) -> Result<String, Failure> {
     progress.is_partial = false;
     let location = task.location.clone();
-    let state_dir = state_dir.to_owned();
+    let state_dir = writer.node.membership.state_dir().path().to_owned();
     let opened = blocking(move || Archive::reopen(&location).map(|it| (it.shares_disk_with(&state_dir), it))).await?;
     let (is_on_own_disk, archive) = opened.map_err(|error| to_failure(Reason::Storage, &error))?;
+    // This comes first, because pruning may delete the only copy. The other rows need their backup even if it fails.
+    if let Err(error) = repair_losses(client, &archive, writer).await {
+        tracing::warn!(%error, "cannot repair a partition from the backup; the next run will try again");
+    }
     let backup = Backup {
         client,
         archive: &archive,
@@ -158,6 +167,54 @@ pub async fn run(
         message += ". It is on the same disk as the node's data, and would be lost with it";
     }
     if outcome.needs_attention { Err(Failure::new(Reason::Storage, message)) } else { Ok(message) }
+}
+
+/// Uploads the partitions that this node has lost to damage, if `archive` has them. Stops at the first that the node
+/// does not take, so that a failing disk delays its backup only once.
+fn repair_losses<'a>(
+    client: &'a Client,
+    archive: &'a Archive,
+    writer: &'a TableWriter,
+) -> BoxFuture<'a, Result<(), Failure>> {
+    Box::pin(async move {
+        for Loss { id, is_gap } in losses(writer) {
+            let Ok(replica) = archive.read_partition(id).await else { continue };
+            let is_repaired = if is_gap {
+                repair::fill_gap(client, &replica).await?
+            } else {
+                repair::replace(client, &replica).await?
+            };
+            if !is_repaired {
+                return Err(Failure::new(Reason::Storage, format!("the node does not serve partition {id} yet")));
+            }
+            let message = format!("partition {id} was damaged; recovered it without loss from the backup");
+            writer.node.membership.state_dir().disk().report_recovery(message);
+        }
+        Ok(())
+    })
+}
+
+/// A partition whose only file is damaged.
+struct Loss {
+    id: PartitionId,
+    /// Whether a gap has replaced it in its table.
+    is_gap: bool,
+}
+
+fn losses(writer: &TableWriter) -> Vec<Loss> {
+    let catalog = writer.node.membership.catalog().current();
+    let mut losses = Vec::new();
+    for (_, entry) in catalog.existing_tables() {
+        for partition in entry.current_partitions() {
+            if writer.is_lost(&partition.metadata.id) {
+                losses.push(Loss { id: partition.metadata.id, is_gap: false });
+            }
+        }
+        for id in entry.closed_logs.iter().filter_map(|gap| gap.partition) {
+            losses.push(Loss { id, is_gap: true });
+        }
+    }
+    losses
 }
 
 async fn blocking<T: Send + 'static>(call: impl FnOnce() -> T + Send + 'static) -> Result<T, Failure> {

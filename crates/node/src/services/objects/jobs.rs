@@ -8,6 +8,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
+use overlay_air_quality::monitoring::alert_text::duration;
 use overlay_air_quality::operations::calibration::network;
 use overlay_client::Client;
 use overlay_cluster::jobs::{BACKUP_JOB, Endpoint, Job, JobSpec, Progress, Task};
@@ -41,6 +42,8 @@ const JOBS_MAX: usize = 50;
 /// The maximum size of a definition as JSON.
 const SPEC_BYTES_MAX: usize = 8 << 10;
 const INTERVAL_S: RangeInclusive<u32> = 1..=7 * 86_400;
+/// With the default of 30 snapshots, the owner has over a day to notice a mistake.
+const BACKUP_INTERVAL_S_MIN: u32 = 3600;
 /// The interval at which a node looks for changed and due jobs, and checks whether it leads.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// The time limit of a run. OpenAQ's rate limit stretches the largest area to nine minutes.
@@ -158,8 +161,14 @@ impl Jobs {
 
     fn check(&self, spec: &JobSpec) -> Result<(), Failure> {
         check_length("the job", &serde_json::json!(spec).to_string(), SPEC_BYTES_MAX)?;
+        let interval = duration(u64::from(spec.interval_s));
+        if matches!(spec.task, Task::Backup(_)) && spec.interval_s < BACKUP_INTERVAL_S_MIN {
+            return Err(invalid(format!(
+                "a backup every {interval} would soon replace all older snapshots; choose from 1 hour to 7 days"
+            )));
+        }
         if !INTERVAL_S.contains(&spec.interval_s) {
-            return Err(invalid(format!("the interval is {} s; choose one from 1 s to 7 days", spec.interval_s)));
+            return Err(invalid(format!("the interval is {interval}; choose one from 1 s to 7 days")));
         }
         if (spec.name == BACKUP_JOB) != matches!(spec.task, Task::Backup(_)) {
             return Err(invalid(format!("the name {BACKUP_JOB} is that of the scheduled backup, and of no other job")));
@@ -235,10 +244,7 @@ impl Jobs {
                 run.import(feed, job.progress.succeeded_at, known).await
             }
             Task::Poll { endpoint, device } => self.feeds.poll(&downloader(endpoint)?, device).await,
-            Task::Backup(task) => {
-                let state_dir = self.writer.node.membership.state_dir().path();
-                Ok(backups::run(&client, task, state_dir, &mut job.progress).await?)
-            }
+            Task::Backup(task) => Ok(backups::run(&client, task, &self.writer, &mut job.progress).await?),
             Task::Calibrate { table, parameter, monitors, excluded_monitors } => {
                 let objects = client.manage_objects(&ObjectRequest::Devices(DeviceRequest::List)).await?;
                 let request = network::Request {

@@ -29,6 +29,8 @@ pub struct StatusRow {
 pub struct Statuses {
     pub private: BTreeSet<StatusRow>,
     pub others: BTreeSet<StatusRow>,
+    /// Those of `others` that can end the privacy of a site.
+    outdoor: BTreeSet<StatusRow>,
 }
 
 /// The indices of the columns in which a table states statuses.
@@ -48,9 +50,9 @@ pub enum SiteId {
 }
 
 impl Statuses {
-    /// Returns the sites with a private row, unless an edit in force was made after it and starts no earlier.
+    /// Returns the sites with a private row, unless an outdoor edit in force was made after it and starts no earlier.
     pub fn possibly_private(&self, now_us: i64) -> BTreeSet<String> {
-        let started = self.others.iter().filter(|row| row.start_us <= Some(now_us));
+        let started = self.outdoor.iter().filter(|row| row.start_us <= Some(now_us));
         let latest = BTreeMap::from_iter(started.map(|row| (&row.site, row)));
         let mut sites = BTreeSet::new();
         for row in &self.private {
@@ -109,12 +111,13 @@ impl StatusColumns {
                 continue;
             }
             let ((Some(site), Some(word)), (start_us, edited_us)) = row else { continue };
-            let set = match SiteStatus::from_stored(word) {
-                Some(SiteStatus::Private) => &mut statuses.private,
-                Some(_) => &mut statuses.others,
-                None => continue,
-            };
-            set.insert(StatusRow { site: site.to_owned(), start_us, edited_us });
+            let Some(status) = SiteStatus::from_stored(word) else { continue };
+            let stated = StatusRow { site: site.to_owned(), start_us, edited_us };
+            if status == SiteStatus::Outdoor {
+                statuses.outdoor.insert(stated.clone());
+            }
+            let set = if status == SiteStatus::Private { &mut statuses.private } else { &mut statuses.others };
+            set.insert(stated);
         }
         Ok(())
     }
