@@ -144,6 +144,7 @@ install_test_tools() {
     compgen -G '/usr/lib/postgresql/*/bin/initdb' >/dev/null || missing+=(postgresql)
     # For the tests of the console.
     command -v chromium >/dev/null || missing+=(chromium)
+    command -v chromium-headless-shell >/dev/null || missing+=(chromium-headless-shell)
     # For the tests of wrong clocks.
     command -v faketime >/dev/null || missing+=(faketime)
     apt_install "${missing[@]}"

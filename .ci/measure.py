@@ -1,9 +1,10 @@
 #!/usr/bin/env python3
 """Runs a command, writes the CPU seconds of all its processes to a file, and exits with the command's code.
 
-    measure.py FILE COMMAND...
+    measure.py FILE LOG COMMAND...
 
 Unlike `time`, it includes the nodes of `overlay up --detach`, which outlive the process that started them.
+The command's output and errors go to LOG, and from there to standard output. A node that is left running would keep a pipe open.
 """
 
 import ctypes
@@ -11,6 +12,7 @@ import os
 import signal
 import subprocess
 import sys
+import time
 from pathlib import Path
 
 PR_SET_CHILD_SUBREAPER = 36
@@ -20,10 +22,15 @@ if sys.platform == "linux":
 # The command gets these signals too, and needs time to stop its nodes.
 for number in (signal.SIGINT, signal.SIGTERM):
     signal.signal(number, lambda *_: None)
-command = subprocess.Popen(sys.argv[2:])
-pid = None
-while pid != command.pid:
-    pid, status = os.wait()
+with open(sys.argv[2], "ab") as writer, open(sys.argv[2], "rb") as reader:
+    command = subprocess.Popen(sys.argv[3:], stdout=writer, stderr=writer)
+    pid = None
+    while pid != command.pid:
+        pid, status = os.waitpid(-1, os.WNOHANG)
+        sys.stdout.buffer.write(reader.read())
+        sys.stdout.buffer.flush()
+        if pid == 0:
+            time.sleep(0.02)
 times = os.times()
 Path(sys.argv[1]).write_text(f"{times.children_user + times.children_system:.0f}\n")
 code = os.waitstatus_to_exitcode(status)

@@ -43,6 +43,8 @@ class Cluster(launcher.Cluster):
     def tls_context(self):
         context = ssl.create_default_context(cafile=self.ca_file)
         context.verify_flags |= ssl.VERIFY_X509_STRICT
+        # The node would otherwise request a second ClientHello with P-384, which is slow in a debug build.
+        context.set_ecdh_curve("prime256v1")
         return context
 
     def connect_http(self, address):

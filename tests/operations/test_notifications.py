@@ -1,4 +1,4 @@
-"""Tests how one node calls for help, with a real mail server and a real receiver of webhooks."""
+"""Tests how one node reports its problems, with a real mail server and a real receiver of webhooks."""
 
 import asyncio
 import email.policy

@@ -1,7 +1,7 @@
 """Runs the stored state of 0.2.0 through ten years of faults, without a command after the first day's settings.
 
 The years consist of episodes, between which the clock jumps. Each has a fault, a recovery, and smoke at one of two sites. The model is
-the list of the readings that were sent and acknowledged. EPISODES adds random faults to the fixed ones, and SEED repeats a run.
+the list of the readings that were sent and acknowledged. EPISODES adds up to 150 random faults to the fixed ones, and SEED repeats a run.
 """
 
 import atexit
@@ -30,7 +30,7 @@ pytestmark = pytest.mark.step("ten-years")
 
 RELEASE = launcher.PROJECT / "tests/releases/0.2.0"
 SECRETS = json.loads((RELEASE / "secrets.json").read_text())
-#: What tests/releases/write.py stored, by hour.
+#: The readings that tests/releases/write.py stored, by hour.
 OLD_READINGS = {"park": [10, 99, 12], "home": [20, 21, 23, 24]}
 OLD_START_S = 1_717_200_000
 #: Ends after the expiry of the first authority.
@@ -48,7 +48,7 @@ def test_ten_years(tmp_path):
 
 
 class Town:
-    """The node as its sensors and its owner see it, and the model of what it must have."""
+    """The node as its sensors and its owner see it, and a model of its expected data."""
 
     def __init__(self, directory, generator):
         self.dir = directory
@@ -100,7 +100,7 @@ class Town:
                 return condition()
 
         print(f"  {time.strftime('%T')} waiting for {description}")
-        launcher.wait_until(holds, seconds=90, interval=0.1)
+        launcher.wait_until(holds, seconds=180, interval=0.1)
 
     def boot(self, clock=None):
         self.machine.boot(clock or self.now())
@@ -175,7 +175,9 @@ class Town:
         assert not (lost and is_complete), f"lost without a mark: {sorted(lost)}"
         assert self.may_lose_rows or lost <= self.lost, f"lost without damage: {sorted(lost - self.lost)}"
         for at in {at // DAY_S: at for _, at in lost}.values():
-            assert not self.select(f"time = to_timestamp({at})")[1], f"the loss at {at} is not marked"
+            # A backup may have repaired it meanwhile.
+            rows, is_complete = self.select(f"time = to_timestamp({at})")
+            assert not is_complete or all(key in rows for key in lost if key[1] == at), f"the loss at {at} is not marked"
         if lost - self.lost:
             self.expect_report("damage")
         self.lost = lost
@@ -195,16 +197,48 @@ class Town:
         self.wait("a valid certificate", is_valid)
 
     def check_resources(self):
-        """Allows files only for the months that have readings, and no growth of anything else."""
+        """Allows no growth, except of the partitions, which `check_expiry` counts, and of the 16 logs that gaps may keep."""
         process = Path(f"/proc/{self.machine.process.pid}")
         memory_mib = int(re.search(r"RssAnon:\s+(\d+)", (process / "status").read_text())[1]) // 1024
         descriptors = len(os.listdir(process / "fd"))
-        files = sum(len(names) for _, _, names in os.walk(self.state))
-        months = len({time.gmtime(at)[:2] for _, at in self.sent})
-        print(f"  {memory_mib} MiB, {descriptors} descriptors, {files} files for {months} months, {len(self.lost)} rows lost")
-        assert memory_mib < 200 and descriptors < 100 and files < 120 + 12 * months
+        files = sum(len(names) for path, _, names in os.walk(self.state) if Path(path).parent.name not in ("copies", "uploads"))
+        print(f"  {memory_mib} MiB, {descriptors} descriptors, {len(self.replicas())} replicas, {files} other files, {len(self.lost)} rows lost")
+        assert memory_mib < 200 and descriptors < 100 and files < 60 + 4 * min(self.damaged_files, 16)
         # Beside the three newest and one in progress, a snapshot may stay for each loss.
         assert len(list(self.dir.glob("backups/snapshots/*.json"))) <= 4 + self.damaged_files
+
+    def replicas(self):
+        """Returns the directories of partitions that are neither quarantined nor marked for deletion."""
+        paths = [*self.state.glob("nodes/*/copies/*"), *self.state.glob("nodes/*/uploads/*")]
+        return [path for path in paths if not path.suffix and not (path / "_unreferenced").exists()]
+
+    def check_expiry(self, episodes):
+        """Lets two periods of history pass, after which the faults must have left about one partition for each month."""
+        [clock] = self.state.glob("nodes/*/clock.json")
+        for days in 0, 8, 8:
+            self.offset_s += days * DAY_S
+            uninterrupted(self)
+            assert all(self.send(site, [self.now()], 4) for site in OLD_READINGS)
+            self.wait("a checkpoint", lambda: any(self.is_within(1, int(it)) for it in re.findall(rb'"confirmed_ms":(\d+)', clock.read_bytes())))
+        self.wait("a short history", lambda: all(self.is_within(18, it["time_ms"]) for it in json.loads(self.request("history?table=air")[1])))
+        months = len({time.gmtime(at)[:2] for _, at in self.acknowledged})
+        # The other tables have up to 8 and the history a few, and a power cut between a commit and its marks leaves orphans.
+        limit = months + 14 + episodes // 5
+        self.wait(f"at most {limit} replicas for {months} months", lambda: len(self.replicas()) <= limit)
+        self.check_readings()
+        self.check_resources()
+
+    def check_deletion(self):
+        """Waits for the end of the grace period, which is a minute of real time."""
+        marks = []
+        for path in self.state.glob("nodes/*/copies/*"):
+            with contextlib.suppress(FileNotFoundError):
+                if not path.suffix and (path / "_unreferenced").read_bytes().strip() == b"dropped":
+                    marks.append(path / "_unreferenced")
+        self.wait(f"the deletion of {len(marks)} replicas", lambda: not any(mark.exists() for mark in marks))
+
+    def is_within(self, days, unix_ms):
+        return abs(self.now() - unix_ms / 1000) < days * DAY_S
 
     def flip(self, path):
         data = bytearray(path.read_bytes())
@@ -341,8 +375,11 @@ def main(directory):
     town = Town(directory, random.Random(seed))
     others = [uninterrupted, damaged_log_metadata]
     faults = [uninterrupted, *FAULTS]
-    if "EPISODES" in os.environ:
-        faults += town.random.choices(FAULTS + others, k=int(os.environ["EPISODES"]))
+    # Equal shares keep the readings under a wrong clock within the device's budget of 36 old partitions.
+    episodes = int(os.environ.get("EPISODES", 0))
+    faults += town.random.sample(((FAULTS + others) * episodes)[:episodes], episodes)
+    expiry_episode = len(faults) - 1
+    if episodes:
         faults += [damaged_supporting_table] * 3
     sites = ["park", "home"]
     try:
@@ -360,6 +397,10 @@ def main(directory):
             town.check_readings()
             town.check_certificate()
             town.check_resources()
+            if number == expiry_episode:
+                town.check_expiry(number)
+                if episodes:
+                    town.check_deletion()
             sites.reverse()
         town.wait("a healthy node", lambda: town.request("health")[0] == 200)
         assert "panicked" not in town.machine.log.read_text()

@@ -79,7 +79,7 @@ def http2_requests(path, count, window):
 
 
 def visits(asset):
-    """Returns what each kind of visitor sends. `None` does not even start TLS. None of them reads a response."""
+    """Returns the request of each kind of visitor. `None` does not even start TLS. None of them reads a response."""
     page = b"GET /api/v1/public/air HTTP/1.1\r\nhost: x\r\n\r\n"
     return [
         None,
@@ -141,7 +141,7 @@ def town():
             town.call("down")
 
 
-def test_visitors_and_a_faulty_device_affect_nobody_else(town):
+def test_visitors_and_a_faulty_device_do_not_affect_other_clients(town):
     park, shed = town.add_device("park"), town.add_device("shed")
     start = int(time.time()) - 3000
     assert town.write(park, f"air pm25=5 {start}") == town.write(shed, f'air pm25=5,note="" {start + 3001}') == 204

@@ -83,8 +83,8 @@ export async function runSql(page: Page, statement: string) {
 }
 
 /** Returns the page coordinates of the pixels of a canvas that have exactly the given `#rrggbb` colour. */
-export function pixels(canvas: Locator, color: string): Promise<{ x: number; y: number }[]> {
-  return canvas.evaluate((canvas: HTMLCanvasElement, color) => {
+export async function pixels(canvas: Locator, color: string): Promise<{ x: number; y: number }[]> {
+  const json = await canvas.evaluate((canvas: HTMLCanvasElement, color) => {
     const { left, top } = canvas.getBoundingClientRect();
     const view = new DataView(canvas.getContext("2d")!.getImageData(0, 0, canvas.width, canvas.height).data.buffer);
     const wanted = parseInt(`${color.slice(1)}ff`, 16);
@@ -93,8 +93,10 @@ export function pixels(canvas: Locator, color: string): Promise<{ x: number; y: 
       if (view.getUint32(4 * index) !== wanted) continue;
       found.push({ x: left + (index % canvas.width), y: top + Math.floor(index / canvas.width) });
     }
-    return found;
+    // Playwright takes seconds to transfer this many objects.
+    return JSON.stringify(found);
   }, color);
+  return JSON.parse(json);
 }
 
 /** Returns the number of marks that are side by side, without touching. */
@@ -121,9 +123,10 @@ export async function svgTexts(page: Page): Promise<string[]> {
 /** Returns what axe-core finds serious or critical in the page's current state. */
 export async function seriousViolations(page: Page): Promise<string[]> {
   await page.evaluate(axe.source);
-  const { violations } = await page.evaluate(() =>
-    (window as unknown as { axe: typeof axe }).axe.run({ resultTypes: ["violations"] }),
-  );
+  const violations = await page.evaluate(async () => {
+    const results = await (window as unknown as { axe: typeof axe }).axe.run({ resultTypes: ["violations"] });
+    return results.violations;
+  });
   return violations
     .filter(({ impact }) => impact === "serious" || impact === "critical")
     .flatMap(({ id, nodes }) => nodes.map(({ html, failureSummary }) => `${id}: ${html}: ${failureSummary}`));

@@ -45,7 +45,7 @@ export function Input({ label, onChange, ...attributes }: InputProps) {
   );
 }
 
-/** Hides what few people need. It opens if one of its fields is invalid, so that the browser can point at that. */
+/** Hides rarely used fields. It opens if one of its fields is invalid, so that the browser can point at that. */
 export function More({ label = "More options", children }: { label?: string; children: ComponentChildren }) {
   return (
     <details class="optional" onInvalidCapture={(event) => (event.currentTarget.open = true)}>

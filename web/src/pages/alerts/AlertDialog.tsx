@@ -194,7 +194,7 @@ export function AlertDialog({ alerts, edited, onSave, onClose }: AlertDialogProp
         })}
       {!keepsDestination && !texts.destination?.trim() && (
         <Notice tone={edited?.webhook ? "warn" : "idle"}>
-          Without an address, nobody is told. The alert only shows on this page.
+          Without an address, no message is sent. The alert only shows on this page.
         </Notice>
       )}
       <More>

@@ -109,7 +109,7 @@ export function AlertsPage() {
           onSubmit={remove}
           onClose={() => setRemoving(undefined)}
         >
-          <p>Nobody will be told when its present warnings end.</p>
+          <p>No message will be sent when its current warnings end.</p>
         </ActionDialog>
       )}
     </div>
@@ -156,7 +156,7 @@ function AlertDetails({ alert, onEdit, onRemove }: { alert: Alert; onEdit: () =>
           "Fires when": describeCondition(alert),
           Interval: duration(alert.interval_s * 1000),
           "Last evaluation": alert.evaluated_at ? localTime(alert.evaluated_at) : "None yet",
-          "Sends to": alert.webhook ? describeDestination(alert.webhook) : "Nobody",
+          "Sends to": alert.webhook ? describeDestination(alert.webhook) : "No destination",
         }}
       />
       {alert.message && <Notice tone="warn">{alert.message}</Notice>}

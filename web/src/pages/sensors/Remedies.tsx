@@ -28,7 +28,7 @@ interface Remedy {
 }
 
 interface Advice {
-  /** What to do at the sensor. */
+  /** The instructions for work at the sensor. */
   visit: string;
   remedies: Remedy[];
   offersCalibration?: boolean;

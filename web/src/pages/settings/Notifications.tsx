@@ -18,7 +18,7 @@ export function Notifications() {
   return (
     <Card title="Notifications">
       {!isOperator.value ? (
-        <p class="body hint">Only the owner can choose who is told when the node has a problem.</p>
+        <p class="body hint">Only the owner can change where the node reports its problems.</p>
       ) : status.data ? (
         <Summary key={version} status={status.data} onChange={() => setVersion(version + 1)} />
       ) : (
@@ -42,7 +42,7 @@ function Summary({ status: { settings, errors }, onChange }: { status: Notificat
         <p class="hint">The node sends a message when a problem such as a failed disk begins, and when it ends.</p>
       ) : (
         <Notice tone="warn">
-          Add an e-mail address or a webhook, so that the node can call for help. Until then, it reports only a failed
+          Add an e-mail address or a webhook, so that the node can send messages. Until then, it reports only a failed
           disk or backup, and only to those who get alerts.
         </Notice>
       )}
@@ -109,7 +109,7 @@ function EditDialog(props: { settings: NotificationStatus["settings"]; onSaved: 
   );
   return (
     <ActionDialog title="Change notifications" action="Save" kind="primary" onSubmit={save} onClose={props.onClose}>
-      {input("email", "E-mail addresses to tell", { inputMode: "email", placeholder: "ann@example.org" })}
+      {input("email", "E-mail addresses to notify", { inputMode: "email", placeholder: "ann@example.org" })}
       <p class="hint">
         E-mail, also that of alerts, is sent from an account of yours. Its provider lists these values.
       </p>
@@ -122,7 +122,7 @@ function EditDialog(props: { settings: NotificationStatus["settings"]; onSaved: 
       {secret("webhook", "Webhook of a chat (optional)", { type: "url" })}
       {secret("heartbeat", "Heartbeat URL (optional)", { type: "url" })}
       <p class="hint">
-        A node without power cannot call for help. A service such as Healthchecks.io gives you a heartbeat URL, and
+        A node without power cannot send messages. A service such as Healthchecks.io gives you a heartbeat URL, and
         tells you when the node stops requesting it.
       </p>
     </ActionDialog>

@@ -1,4 +1,4 @@
-// What the owner sets up once: where the node calls for help, its backups, and who may sign in.
+// The owner's settings: notifications, backups and people.
 
 import { Backups } from "./Backups";
 import { Notifications } from "./Notifications";
