@@ -33,7 +33,7 @@ pub trait PublicPages: Send + Sync + 'static {
     /// Returns the current state of all sites.
     fn sites<'a>(&'a self, table: &'a str) -> BoxFuture<'a, Result<CachedBody, Failure>>;
 
-    /// Computes what [`PublicPages::sites`] would return with these settings, without storing or caching anything.
+    /// Computes the result of [`PublicPages::sites`] for these settings, without storing or caching anything.
     fn preview(&self, settings: Publication) -> BoxFuture<'_, Result<CachedBody, Failure>>;
 
     /// Returns the hourly values of the site with the given public ID.

@@ -1,4 +1,4 @@
-//! Decides whether a node can store readings, and words the problem if it cannot.
+//! Decides whether a node can store readings, and describes the problem if it cannot.
 //!
 //! A disk that hangs returns no error, and blocks every thread that logs or stores state. It is therefore detected by
 //! a thread that does neither, from the time for which checks and writes have not ended.
@@ -12,7 +12,7 @@ use crate::problems::{ProblemKind, Problems};
 /// The number of seconds without progress after which a disk counts as hung. Linux gives a SCSI command as long.
 const STALLED_S_MAX: u32 = 30;
 
-/// The reason why a disk stores nothing.
+/// The reason why a disk cannot be written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DiskFault {
     Full,

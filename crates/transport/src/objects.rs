@@ -52,7 +52,7 @@ pub enum ObjectRequest {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct NewAlert {
-    /// The text that people see instead of the name.
+    /// The display name.
     pub title: Option<String>,
     /// Whether to keep the destination of the replaced alert, which responses do not reveal, instead of `webhook`.
     pub keeps_webhook: bool,
@@ -97,7 +97,7 @@ pub struct Objects {
     pub notifications: Option<NotificationStatus>,
 }
 
-/// A request about the settings for messages. It needs the role admin.
+/// A request about the notification settings. It needs the role admin.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum NotificationRequest {
@@ -106,7 +106,7 @@ pub enum NotificationRequest {
     Test,
 }
 
-/// The settings for messages, and how they work on the Leader.
+/// The notification settings, and the delivery status on the Leader.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NotificationStatus {
     /// Has only the origins of the URLs, and no password.

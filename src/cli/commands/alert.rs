@@ -118,7 +118,7 @@ pub fn run(global: &GlobalArgs, command: AlertCommand) -> Result<Exit, CliError>
             let alerts = manage(ObjectRequest::AddAlert { name: name.clone(), alert })?;
             for AlertStatus { rule, .. } in alerts.iter().filter(|alert| alert.rule.name == name) {
                 let receiver =
-                    rule.webhook.as_ref().map_or("notifies nobody".to_owned(), |url| format!("notifies {url}"));
+                    rule.webhook.as_ref().map_or("has no destination".to_owned(), |url| format!("notifies {url}"));
                 println!("{name} is evaluated every {} s, and {receiver}; see `overlay alert list`", rule.interval_s);
             }
         }

@@ -26,7 +26,7 @@ pub struct InviteArgs {
     /// Permission level: read, caretaker (tends sensors, and cannot delete readings), write or admin
     #[arg(long, default_value = "caretaker", requires = "name")]
     role: AccessRole,
-    /// How long the link works, up to 30d [default: 7d]
+    /// The lifetime of the link, up to 30d [default: 7d]
     #[arg(long, value_name = "DURATION", value_parser = parse_lifetime, requires = "name")]
     expires: Option<Duration>,
     /// The team that is billed for the person's requests [default: your own, or the first]

@@ -29,7 +29,7 @@ const STATUSES: [(&str, &str); 11] = [
     ("no humidity", "Excluded: the correction needs the humidity, which was missing."),
 ];
 
-/// Returns the reservations about a report. `is_stale` says that it may lack the latest writes.
+/// Returns the caveats of a report. `is_stale` says that it may lack the latest writes.
 pub fn notices(report: &Report, is_stale: bool) -> Vec<&'static str> {
     let mut notices = Vec::new();
     if report.is_wide {

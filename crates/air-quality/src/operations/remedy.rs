@@ -85,11 +85,11 @@ fn channel_name(tables: &Tables<'_>, series: &Series, wanted: Channel) -> Option
 #[serde(deny_unknown_fields)]
 pub struct Repair {
     pub site_id: String,
-    /// Says what was done. It is never published.
+    /// The description of the repair. It is never published.
     pub note: String,
     /// A date or a time, in the session time zone unless it states one; by default now.
     pub at: Option<String>,
-    /// Whether the site's flags without an end stay so, because a fault remains.
+    /// Whether the site's open-ended flags stay open, because a fault remains.
     #[serde(default)]
     pub keeps_flags: bool,
 }

@@ -43,7 +43,7 @@ const TIME_ZONE: &str = "time_zone";
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AlertRule {
     pub name: String,
-    /// The text that people see instead of the name.
+    /// The display name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub title: Option<String>,
     /// The SELECT whose rows fire.

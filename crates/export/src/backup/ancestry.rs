@@ -1,7 +1,7 @@
 //! Decides whether a cluster may add to the snapshots of an archive.
 //!
 //! A snapshot of a new node would become the one that is restored, and pruning would delete the real ones. Names, row
-//! counts and clocks cannot tell such a node from one whose owner has deleted rows, but version vectors can.
+//! counts and clocks cannot distinguish such a node from one whose owner has deleted rows, but version vectors can.
 
 use std::collections::BTreeSet;
 

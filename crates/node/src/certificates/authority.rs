@@ -133,7 +133,7 @@ impl Authority {
         TlsFiles { ca: Some(Ok(self.trusted.clone())), ..tls.clone() }
     }
 
-    /// Writes those files of `dir` and of the authority that differ from what they should be.
+    /// Writes those files of `dir` and of the authority that are missing or outdated.
     pub(super) fn store(&self, tls: &TlsFiles, dir: &Path) -> io::Result<()> {
         let own_dir = self.state_dir.join(CA_DIR);
         let certificate = tls.certificate.clone()?;
@@ -154,7 +154,7 @@ impl Authority {
     }
 
     /// Returns whether this authority may replace the host's files, which it must not do with an operator's.
-    /// `is_verified` tells whether they pass all checks except for that of the dates.
+    /// `is_verified` is true if they pass all checks except for that of the dates.
     pub(super) fn owns(&self, tls: &TlsFiles, is_verified: bool) -> bool {
         let dir = self.state_dir.join(TLS_DIR);
         if dir.join(CERTIFICATE_FILE).is_symlink() || dir.join(KEY_FILE).is_symlink() {
@@ -196,7 +196,7 @@ fn is_name(text: &str) -> bool {
 }
 
 /// Returns whether a PEM certificate has the identifier of `key`, as that of its issuer or its subject. It is searched
-/// for and not parsed, so that a damaged certificate is recognised too. This never decides whom to trust.
+/// for and not parsed, so that a damaged certificate is recognised too. This is never used to establish trust.
 fn refers_to(pem: &str, key: &KeyPair) -> bool {
     let identifier = CertificateParams::default().key_identifier(key);
     x509::decode(pem).is_some_and(|der| contains(&der, &identifier))

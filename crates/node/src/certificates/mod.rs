@@ -2,7 +2,7 @@
 //!
 //! - `schedule` decides when a certificate is renewed, and for which period.
 //! - `authority` issues and stores certificates, also for `overlay cluster tls init`.
-//! - `watcher` loads, renews and repairs the files of a running node, and reports what it cannot repair.
+//! - `watcher` loads, renews and repairs the files of a running node, and reports the remaining defects.
 
 mod authority;
 mod schedule;

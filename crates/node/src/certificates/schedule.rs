@@ -14,7 +14,7 @@ const LIFETIME: Duration = days(730);
 const LIFETIME_MAX: Duration = days(825);
 /// Long enough to replace a failed disk. Each renewal makes browsers that do not trust the authority warn again.
 const RENEWAL_MARGIN: Duration = days(90);
-/// How long a clock that contradicted the certificate is doubted.
+/// The time for which the clock is not trusted after it was outside the certificate's validity period.
 const DOUBT_MAX: Duration = Duration::from_secs(12 * 3600);
 
 pub const fn days(count: u64) -> Duration {

@@ -17,7 +17,7 @@ use super::authority::{self, Authority, AuthorityError};
 use super::schedule::{self, days};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// How far the wall clock moves, in either direction, between attempts to renew or repair the files. It is also the time
+/// The wall-clock interval, in either direction, between attempts to renew or repair the files. It is also the time
 /// that an operator has for replacing them one by one.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(600);
 const WARNING_MARGIN: Duration = days(30);
@@ -51,7 +51,7 @@ pub struct Watcher {
     problems: Arc<Problems>,
     /// The files when they were last read.
     stored: Option<TlsFiles>,
-    /// Why `stored` is not in use, or would be rejected.
+    /// The reason why `stored` is not in use, or would be rejected.
     defect: Option<String>,
     /// The files in use. They are newer than `stored` while the disk is not writable.
     presented: Option<Presented>,
@@ -95,7 +95,7 @@ impl Watcher {
         }
     }
 
-    /// Does what is due at the Unix time `now`. Blocks on the disk.
+    /// Reloads, renews or repairs the files as needed at the Unix time `now`. Blocks on the disk.
     pub fn check(&mut self, now: Duration) {
         let is_due = self.attempted_at.is_none_or(|time| time.abs_diff(now) >= RENEWAL_INTERVAL);
         if !is_due && self.stored == Some(TlsFiles::read(&self.dir)) {

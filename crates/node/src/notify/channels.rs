@@ -87,7 +87,7 @@ fn describe_status(status: StatusCode) -> Result<String, String> {
     if status.is_success() { Ok(description) } else { Err(description) }
 }
 
-/// Checks that settings can be used. The error says what to change.
+/// Checks that settings can be used. The error includes the remedy.
 pub fn check_settings(settings: &NotificationSettings) -> Result<(), String> {
     for (name, url) in [("webhook", &settings.webhook), ("heartbeat", &settings.heartbeat)] {
         if let Some(url) = url {
@@ -103,7 +103,7 @@ pub fn check_settings(settings: &NotificationSettings) -> Result<(), String> {
     Ok(())
 }
 
-/// Checks that a destination can be used with these settings. The error says what to change.
+/// Checks that a destination can be used with these settings. The error includes the remedy.
 pub fn check_destination(destination: &str, settings: &NotificationSettings) -> Result<(), String> {
     let Some(addresses) = destination.strip_prefix(MAILTO) else { return check_url("webhook", destination) };
     recipients(addresses)?;

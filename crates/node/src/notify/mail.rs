@@ -29,7 +29,7 @@ pub(super) struct MailServer {
 }
 
 impl MailServer {
-    /// Validates the settings. The error says what to change.
+    /// Validates the settings. The error includes the remedy.
     pub(super) fn parse(settings: &NotificationSettings) -> Result<MailServer, String> {
         let Some(server) = &settings.smtp else {
             return Err("e-mail needs a mail server; set one under Settings, or with `overlay notify set`".into());

@@ -2,7 +2,7 @@
 //!
 //! - `mail`: sends e-mail.
 //! - [`channels`]: validates destinations, and sends a message to one.
-//! - `reports`: decides which messages about problems are due, and words them.
+//! - `reports`: decides which messages about problems are due, and formats them.
 //! - [`notifier`]: sends those messages and the heartbeat.
 
 pub(crate) mod channels;

@@ -1,7 +1,7 @@
 //! Reports the problems of this node, and sends the heartbeat while it leads.
 //!
 //! Invariant: [`Notifier::run`] does not log, open a file or take the membership lock, all of which block while the
-//! disk hangs. [`Notifier::follow_cluster`] copies what it needs beforehand.
+//! disk hangs. [`Notifier::follow_cluster`] copies the required state beforehand.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -31,13 +31,13 @@ use super::reports::{self, Report, Reports, Status};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(60);
-/// How long a member must be dead to be reported. It outlasts a reboot.
+/// The time after which a dead member is reported. It is longer than a reboot.
 const MEMBER_ABSENCE_MIN: Duration = Duration::from_secs(300);
 
 /// The sender of one node's messages.
 pub struct Notifier {
     id: NodeId,
-    /// Names the node and its host for people.
+    /// The display name of the node and its host.
     title: String,
     wall_clock: WallClock,
     state: Mutex<State>,
@@ -119,7 +119,7 @@ impl Notifier {
         }
     }
 
-    /// Watches the disk, and sends what is due, until the node stops. It needs a thread that nothing else blocks.
+    /// Watches the disk, and sends due messages, until the node stops. It needs a thread that nothing else blocks.
     pub async fn run(self: Arc<Self>, disk: Arc<StateDisk>) -> Infallible {
         let mut deliveries = JoinSet::new();
         let mut checks = periodic(CHECK_INTERVAL);

@@ -1,6 +1,6 @@
-//! Decides which messages about problems one destination is due, and words them.
+//! Decides which messages about problems are due for one destination, and formats them.
 //!
-//! There is no queue: a message is the difference between the problems and what the destination has been told. A
+//! There is no queue: a message is the difference between the current problems and those already reported. A
 //! problem that keeps returning must stay away longer each time before it ends, as in route flap damping (RFC 2439).
 
 use std::collections::{BTreeMap, VecDeque};
@@ -11,10 +11,10 @@ use serde::Serialize;
 use tokio::time::Instant;
 
 const DAY: Duration = Duration::from_secs(86_400);
-/// How long a problem must be absent to end for the first time. Each return multiplies that, up to a day.
+/// The initial time after which an absent problem is resolved. Each recurrence multiplies it, up to a day.
 const ABSENCE_MIN: Duration = Duration::from_secs(10);
 const ABSENCE_FACTOR: u32 = 6;
-/// How long a problem is remembered after it was last seen.
+/// The time for which a problem is remembered after it was last seen.
 const MEMORY: Duration = Duration::from_secs(7 * 86_400);
 /// The maximum number of remembered problems of one kind: those that last, and as many that have ended.
 const ENTRIES_PER_KIND_MAX: usize = 2 * PROBLEMS_PER_KIND_MAX;
@@ -26,7 +26,7 @@ const RETRY_PAUSE_MAX: Duration = Duration::from_secs(300);
 /// The length at which a text stops listing problems. Discord accepts 2,000 characters.
 const TEXT_BYTES_MAX: usize = 1950;
 
-/// What one destination knows.
+/// The delivery state of one destination.
 #[derive(Default)]
 pub(super) struct Reports {
     entries: BTreeMap<(ProblemKind, String), Entry>,

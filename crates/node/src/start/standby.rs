@@ -20,7 +20,7 @@ use crate::notify::notifier::Notifier;
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
 /// Returns the fault that caused `error`, if the node should wait for its end. A first start and a wrong permission
-/// fail instead, because someone is there to read the error.
+/// fail instead, because an operator is present to read the error.
 pub fn fault_to_await(error: &NodeError, config: &Config, id: &NodeId) -> Option<DiskFault> {
     if matches!(error, NodeError::Listen { .. }) || !catalog_path(config, id).exists() {
         return None;
@@ -30,7 +30,7 @@ pub fn fault_to_await(error: &NodeError, config: &Config, id: &NodeId) -> Option
     DiskFault::of(cause).filter(|fault| *fault != DiskFault::Forbidden)
 }
 
-/// Tells the log, the terminal and the service manager that the node waits.
+/// Reports the wait to the log, the terminal and the service manager.
 pub fn announce(error: &NodeError) {
     tracing::error!(error = error as &dyn Error, "cannot start; waiting until the disk can be written");
     // Standard error may be a file on that disk, where `eprintln!` would panic.

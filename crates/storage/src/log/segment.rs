@@ -25,7 +25,7 @@ pub struct Records {
     pub batches: Vec<RecordBatch>,
     /// The offset at which the record of each batch ends.
     pub ends: Vec<u64>,
-    /// Whether the segment ends with bytes that are no record, as after a crash during an append.
+    /// Whether the segment ends with bytes that are not a record, as after a crash during an append.
     pub is_torn: bool,
     /// Whether a record is invalid or missing in a way that a crash does not explain.
     pub is_damaged: bool,
@@ -68,7 +68,7 @@ impl Label {
     }
 }
 
-/// Decodes records, skipping whatever is not an intact one.
+/// Decodes records, skipping invalid bytes.
 pub fn decode_records(bytes: &[u8]) -> Records {
     decode_segment(bytes, 0)
 }

@@ -1,4 +1,4 @@
-//! Shows, changes and tests the settings for messages. The command and the console both end here.
+//! Shows, changes and tests the notification settings, for the command line and the console.
 
 use overlay_cluster::alerts::Alert;
 use overlay_cluster::notifications::NotificationSettings;
