@@ -10,7 +10,7 @@ from urllib.request import Request, urlopen
 
 import pytest
 from influx import post
-from launcher import Cluster
+from launcher import Cluster, wait_until
 
 pytestmark = pytest.mark.step("operations")
 
@@ -49,6 +49,9 @@ def test_tokens_work_with_their_roles_and_after_a_restart(service):
             return json.load(response)["secret"]
 
     owner = call("accept-invitation", code)
+    # An expired link does not count.
+    service.run("invite", "Owner", "--role", "admin", "--expires", "1s")
+    wait_until(lambda: re.search(r"Owner +admin +1 *$", service.run("invite"), re.MULTILINE))
     links = [call("own-invitation", token=owner) for _ in range(99)]
     service.run("invite", "Owner", "--role", "admin", code=2, message="100 sign-ins and links")
     call("accept-invitation", links[0])

@@ -64,6 +64,7 @@ def test_schedule_repairs_its_files_and_reports_a_missing_disk(tmp_path):
         node.send(1)
         assert node.get("backups") is None
         node.run("backup", "/media/overlay-no-such-disk/backups", "--every", "1d", code=2, message="no disk is mounted")
+        node.run("backup", stick, "--every", "3599s", code=2, message="from 1 hour")
         node.run("backup", stick, "--every", "1d", "--keep", "1", message="snapshot 1 has 1 table, 1 row")
         corrupt(*stick.glob("partitions/*.parquet"))
         assert node.back_up_now()["state"] == "ok"

@@ -78,6 +78,17 @@ pub trait ImportService: Send + Sync + 'static {
         token: Option<Credential>,
     ) -> BoxFuture<'a, Result<(), Failure>>;
 
+    /// Ends the pause of a table's retention, which drops the expired rows.
+    ///
+    /// # Errors
+    /// Fails unless this node leads, retention is paused, and the cluster's time agrees with `caller_unix_ms`.
+    fn resume_retention<'a>(
+        &'a self,
+        table: &'a str,
+        caller_unix_ms: u64,
+        token: Option<Credential>,
+    ) -> BoxFuture<'a, Result<(), Failure>>;
+
     /// Declares a table as the names of its columns suggest, unless `is_dry_run`. Returns the equivalent command.
     ///
     /// # Errors

@@ -131,6 +131,7 @@ pub const HTTP_ROUTES: &[(&str, Permission)] = &[
     ("/api/v1/tables/{name}", Append),
     ("/api/v1/history", Read),
     ("/api/v1/undo/{name}", Write),
+    ("/api/v1/resume-retention/{name}", Write),
     ("/api/v1/declare/{name}", Write),
     ("/api/v1/parameters/{name}", Read),
     ("/api/v1/flags/{name}", Read),

@@ -216,7 +216,7 @@ async fn foreign_hosts_without_the_key_reach_only_public_paths() {
                     .split(' ')
                     .any(|route| route == name)
                     || ["/write", "/api/v2/write", "/api/v3/write_lp", "/query"].contains(path)
-                    || ["test-alert", "add-flag", "remove-flag", "edit-site"].contains(&operation)
+                    || ["test-alert", "add-flag", "remove-flag", "edit-site", "resume-retention"].contains(&operation)
                     || ["calibrate", "use-channel", "note-repair", "preview"].contains(&operation)
                     || ["backups", "back-up", "notifications", "notifications/test"].contains(&name)
                     || path.contains("/device");

@@ -1,4 +1,5 @@
 //! Serves `GET /api/v1/history`, which lists the changes of tables, and `POST /api/v1/undo/NAME`, which reverts one.
+//! `POST /api/v1/resume-retention/NAME` ends a pause of retention.
 
 use std::sync::Arc;
 
@@ -71,5 +72,19 @@ async fn serve_undo(frontend: &HttpFrontend, head: &Parts) -> Result<Response, F
     // The Leader checks the token's tables, and records its name.
     let token = head.extensions.get::<Credential>().cloned();
     frontend.imports.undo(last_segment(&head.uri), version, token).await?;
+    Ok(StatusCode::NO_CONTENT.into_response())
+}
+
+pub(super) async fn resume_retention(State(frontend): State<Arc<HttpFrontend>>, request: Request) -> Response {
+    let (head, _) = request.into_parts();
+    serve_resume_retention(&frontend, &head).await.unwrap_or_else(|failure| error_response(&failure))
+}
+
+async fn serve_resume_retention(frontend: &HttpFrontend, head: &Parts) -> Result<Response, Failure> {
+    let mut query = QueryString::parse(&head.uri)?;
+    let now_ms = parse_value("now_ms", &query.take("now_ms")?)?;
+    query.finish()?;
+    let token = head.extensions.get::<Credential>().cloned();
+    frontend.imports.resume_retention(last_segment(&head.uri), now_ms, token).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }

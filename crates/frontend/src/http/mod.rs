@@ -160,6 +160,7 @@ fn handlers() -> impl Iterator<Item = (String, MethodRouter<Arc<HttpFrontend>>)>
         (tables::PATH, post(tables::upload)),
         ("/api/v1/history", get(history::list)),
         ("/api/v1/undo/{name}", post(history::undo)),
+        ("/api/v1/resume-retention/{name}", post(history::resume_retention)),
         ("/api/v1/test-alert/{name}", post(objects::test_alert)),
         ("/api/v1/declare/{name}", post(setup::declare)),
         ("/api/v1/publish/{name}", get(setup::settings).post(setup::publish).delete(setup::publish)),

@@ -18,6 +18,7 @@ use overlay_cluster::routing::{Announcements, Placement};
 use overlay_cluster::tables::TableCatalog;
 use overlay_core::{NodeId, PartitionId};
 use overlay_engine::storage::store::Store;
+use overlay_host::files::sync_dir;
 use overlay_membership::Membership;
 use overlay_runtime::environment::Threads;
 use overlay_runtime::memory_account::release_freed_memory;
@@ -46,6 +47,8 @@ const EARLY_DELETION_DELAY: Duration = Duration::from_millis(500);
 const BUDGET_BYTES_MIN: u64 = 4 << 20;
 /// The least that a file counts towards the budget. It covers the directory and manifests, and limits their number.
 const FILE_BYTES_MIN: u64 = 64 << 10;
+/// The number of marks that are made durable in one [`PASS_INTERVAL`], so that frequent writes cause few more syncs.
+const SYNCED_MARKS_MAX: usize = 8;
 
 /// The members that cannot learn of catalog changes, each with the number of its last announcement.
 type AbsentMembers = Vec<(NodeId, Option<(u64, u64)>)>;
@@ -63,6 +66,9 @@ pub struct GarbageCollector {
     shared: BTreeSet<PartitionId>,
     absent: AbsentMembers,
     unreferenced: BTreeMap<(FileKind, PartitionId), Unreferenced>,
+    /// The dropped replicas whose marks may not be durable, and the earliest time to sync some.
+    unsynced: BTreeSet<PartitionId>,
+    next_sync_at: Instant,
     /// The files of the last pass, if its catalog was final and stored, and referred to all of them.
     clean_files: Option<Vec<(FileKind, PartitionId, bool)>>,
 }
@@ -111,6 +117,8 @@ impl GarbageCollector {
             shared,
             absent: Vec::new(),
             unreferenced: BTreeMap::new(),
+            unsynced: BTreeSet::new(),
+            next_sync_at: Instant::now(),
             clean_files: None,
         }
     }
@@ -136,7 +144,26 @@ impl GarbageCollector {
             for (kind, id, reason) in self.expire(&store) {
                 self.delete(kind, id, reason, threads).await;
             }
+            self.sync_marks(threads).await;
         }
+    }
+
+    /// Makes new marks durable. A power cut would otherwise turn their replicas into orphans, which are never deleted.
+    async fn sync_marks(&mut self, threads: Threads) {
+        self.unsynced.retain(|id| self.unreferenced.contains_key(&(FileKind::Replica, *id)));
+        if self.unsynced.is_empty() || Instant::now() < self.next_sync_at {
+            return;
+        }
+        let Some(data) = &self.data else { return };
+        let mut dirs = Vec::new();
+        while dirs.len() < SYNCED_MARKS_MAX
+            && let Some(id) = self.unsynced.pop_first()
+        {
+            dirs.push(data.replicas().replica_dir(&id));
+        }
+        // A mark that loses its content only delays the deletion. Writes report a disk that fails.
+        let _ = threads.run_blocking(move || dirs.iter().try_for_each(|dir| sync_dir(dir))).await;
+        self.next_sync_at = Instant::now() + PASS_INTERVAL;
     }
 
     /// Returns whether all reachable members have stored this node's catalog.
@@ -217,6 +244,7 @@ impl GarbageCollector {
         self.clean_files = (is_clean && !self.membership.state_dir().has_lost_state()).then_some(stored_files);
         self.unreferenced = unreferenced;
         self.catalog = catalog;
+        self.unsynced.extend(self.committed.difference(&committed).copied());
         self.committed = committed;
         self.absent = absent;
     }

@@ -6,10 +6,16 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use overlay_cluster::tables::{TableCatalog, TableEntry};
+use overlay_cluster::tables::history::format_time;
+use overlay_cluster::tables::{Retention, TableCatalog, TableEntry};
+use overlay_core::api::failure::Failure;
+use overlay_core::api::reason::Reason;
 use overlay_membership::Membership;
 use parking_lot::Mutex;
 use tokio::time::Instant;
+
+/// The difference up to which a person's clock confirms the cluster's.
+const CALLER_TOLERANCE_MS: u64 = 10 * 60_000;
 
 #[derive(Default)]
 pub struct ExpiryClock {
@@ -46,4 +52,19 @@ impl ExpiryClock {
     pub fn forget_removed(&self, catalog: &TableCatalog) {
         self.last_passes.lock().retain(|name, _| !catalog.is_absent(name));
     }
+}
+
+/// Returns the period of a table whose retention is paused, if the clock of the person who resumes it confirms the time.
+pub async fn period_to_resume(membership: &Membership, table: &str, caller_unix_ms: u64) -> Result<Retention, Failure> {
+    let unix_ms = membership.confirmed_unix_ms().await?;
+    let period = membership.catalog().current().entry(table).and_then(|entry| entry.paused_retention());
+    let message = match period {
+        Some(period) if unix_ms.abs_diff(caller_unix_ms) <= CALLER_TOLERANCE_MS => return Ok(period),
+        Some(_) => format!(
+            "nothing was deleted: Overlay's time is {}, and your device has another; correct the wrong clock first",
+            format_time(unix_ms)
+        ),
+        None => format!("the retention of \"{table:.64}\" is not paused"),
+    };
+    Err(Failure::new(Reason::InvalidTableRequest, message))
 }

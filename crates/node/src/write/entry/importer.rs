@@ -49,6 +49,7 @@ use tokio::sync::Semaphore;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
 use super::companion::Companion;
+use crate::write::expiry_clock::period_to_resume;
 use crate::write::live::{CELLS_MAX, LiveTables, uncertain};
 use crate::write::queues::RowWrite;
 use crate::write::writer::TableWriter;
@@ -156,6 +157,19 @@ impl ImportService for Importer {
         Box::pin(async move {
             let change = self.writer.new_change_id()?;
             self.client(token).edit_table(table, &TableEdit::Undo(Some(version)), change).await.map(drop)
+        })
+    }
+
+    fn resume_retention<'a>(
+        &'a self,
+        table: &'a str,
+        caller_unix_ms: u64,
+        token: Option<Credential>,
+    ) -> BoxFuture<'a, Result<(), Failure>> {
+        Box::pin(async move {
+            let period = period_to_resume(&self.writer.node.membership, table, caller_unix_ms).await?;
+            let change = self.writer.new_change_id()?;
+            self.client(token).edit_table(table, &TableEdit::Retain(Some(period)), change).await.map(drop)
         })
     }
 

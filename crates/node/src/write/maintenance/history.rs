@@ -13,6 +13,7 @@ use overlay_membership::Membership;
 use overlay_runtime::periodic;
 use tokio::time::Instant;
 
+use super::history_checkpoints::Checkpoints;
 use super::history_clock::HistoryClock;
 use crate::write::adoption::Target;
 use crate::write::plan::rewriter::ids;
@@ -35,9 +36,9 @@ const DELETION_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The changes to drop.
 #[derive(Clone, Copy)]
-enum Excess {
-    /// Those that are too old at this Unix time in milliseconds.
-    ExpiredAt(u64),
+enum Excess<'a> {
+    /// Those that are too old by the checkpoints, or at this Unix time in milliseconds.
+    Expired(&'a Checkpoints, Option<u64>),
     /// Those that [`TableCatalog::history_to_displace`] chooses.
     Displaced,
 }
@@ -52,7 +53,8 @@ pub async fn expire_histories(writer: Arc<TableWriter>) -> Infallible {
     loop {
         checks.tick().await;
         // Every node observes both, because any may become the Leader.
-        let trusted_ms = clock.check(membership);
+        let corroborated_ms = writer.devices.clocks().corroborated_ms();
+        let reading = clock.check(membership, corroborated_ms);
         full_since = are_disks_full(&writer).then(|| full_since.unwrap_or_else(Instant::now));
         if !membership.is_leader() {
             continue;
@@ -66,7 +68,7 @@ pub async fn expire_histories(writer: Arc<TableWriter>) -> Infallible {
             }
             continue;
         }
-        if skipped > 0 {
+        if skipped > 0 && !reading.has_checkpoint_expired {
             skipped -= 1;
             continue;
         }
@@ -77,7 +79,7 @@ pub async fn expire_histories(writer: Arc<TableWriter>) -> Infallible {
         if !writer.devices.clocks().is_trusted() {
             continue;
         }
-        let Some(excess) = trusted_ms.map(Excess::ExpiredAt) else { continue };
+        let excess = Excess::Expired(clock.checkpoints(), reading.trusted_ms);
         for (name, _) in catalog.iter() {
             if droppable_changes(&writer, &catalog, name, excess) == 0 {
                 continue;
@@ -118,12 +120,14 @@ pub fn is_removal_for_space(writer: &TableWriter, catalog: &TableCatalog, name: 
 }
 
 /// Returns how many of a table's oldest changes should be dropped.
-fn droppable_changes(writer: &TableWriter, catalog: &TableCatalog, name: &str, excess: Excess) -> usize {
+fn droppable_changes(writer: &TableWriter, catalog: &TableCatalog, name: &str, excess: Excess<'_>) -> usize {
     match excess {
-        Excess::ExpiredAt(unix_ms) => {
+        Excess::Expired(checkpoints, None) => checkpoints.expired_changes(catalog, name),
+        Excess::Expired(checkpoints, Some(unix_ms)) => {
             let limit_ms = unix_ms.saturating_sub(writer.node.membership.config().history_hours * 3_600_000);
             let changes = catalog.latest(name).into_iter().flat_map(|entry| &entry.history.changes);
-            changes.take_while(|change| change.ended_at <= limit_ms).count()
+            let count = changes.take_while(|change| change.ended_at <= limit_ms).count();
+            count.max(checkpoints.expired_changes(catalog, name))
         }
         Excess::Displaced => match catalog.history_to_displace(|partition| file_bytes(writer, partition)) {
             Some((chosen, count)) if chosen == name => count,
@@ -132,13 +136,15 @@ fn droppable_changes(writer: &TableWriter, catalog: &TableCatalog, name: &str, e
     }
 }
 
-async fn truncate_history(writer: &TableWriter, name: &str, excess: Excess) -> Result<(), Failure> {
+async fn truncate_history(writer: &TableWriter, name: &str, excess: Excess<'_>) -> Result<(), Failure> {
     let change = Change::automatic(writer, name, Target::Entry)?;
     let Some(transaction) = Transaction::begin(writer, change).await? else { return Ok(()) };
     // As with retention, the clock of one node must not destroy data.
     let confirmed_ms = writer.node.membership.confirmed_unix_ms().await?;
     let (excess, reason) = match excess {
-        Excess::ExpiredAt(unix_ms) => (Excess::ExpiredAt(unix_ms.min(confirmed_ms)), TruncationReason::Age),
+        Excess::Expired(checkpoints, trusted_ms) => {
+            (Excess::Expired(checkpoints, trusted_ms.map(|unix_ms| unix_ms.min(confirmed_ms))), TruncationReason::Age)
+        }
         Excess::Displaced if are_disks_full(writer) => (excess, TruncationReason::FullDisk),
         Excess::Displaced => return Ok(()),
     };

@@ -2,8 +2,8 @@
 //!
 //! As for [retention](overlay_cluster::tables::retention), a *jump* is a change of the clock that the elapsed time does not
 //! explain within a tolerance. It means either a long outage or a wrong clock. Keeping history for too long does little
-//! harm, so no operator has to decide which: after a jump, the node must run for one whole period before it drops any.
-//! Every change that precedes the jump is then old enough, whatever time it bears.
+//! harm, so no operator has to decide which: after a jump, the node must run for one whole period before it drops any
+//! by its time. [`Checkpoints`] bound the history if jumps are more frequent, or if a change is dated in the future.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,17 +13,35 @@ use overlay_membership::Membership;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
+use super::history_checkpoints::Checkpoints;
+
 const CLOCK_FILE: &str = "clock.json";
 /// The advance of the clock after which the record is stored again. It is well below the minimum tolerance of 30 minutes.
 const STORE_INTERVAL_MS: u64 = 10 * 60_000;
 
 /// Observes the clock of this node, across restarts.
 pub struct HistoryClock {
-    record: Record,
+    state: State,
     stored: Record,
     /// The monotonic time and the catalog of the last check.
     checked_at: Instant,
     catalog: Arc<TableCatalog>,
+}
+
+/// The result of a check.
+pub struct Reading {
+    /// The Unix time in milliseconds, if history may be dropped by it.
+    pub trusted_ms: Option<u64>,
+    pub has_checkpoint_expired: bool,
+}
+
+/// The content of [`CLOCK_FILE`].
+#[derive(Serialize, Deserialize)]
+struct State {
+    #[serde(flatten)]
+    record: Record,
+    #[serde(default)]
+    checkpoints: Checkpoints,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
@@ -39,37 +57,51 @@ impl HistoryClock {
     pub fn load(membership: &Membership) -> HistoryClock {
         let catalog = membership.catalog().current();
         let latest_ms = catalog.iter().flat_map(|(_, entries)| entries).map(|entry| entry.changed_at).max();
-        let initial = Record { unix_ms: latest_ms.unwrap_or_else(|| membership.unix_ms()), wait_ms: 0 };
-        let record = membership.state_dir().load_value(CLOCK_FILE).ok().flatten().unwrap_or(initial);
-        HistoryClock { record, stored: record, checked_at: Instant::now(), catalog }
+        let record = Record { unix_ms: latest_ms.unwrap_or_else(|| membership.unix_ms()), wait_ms: 0 };
+        let initial = State { record, checkpoints: Checkpoints::default() };
+        let state: State = membership.state_dir().load_value(CLOCK_FILE).ok().flatten().unwrap_or(initial);
+        HistoryClock { stored: state.record, state, checked_at: Instant::now(), catalog }
     }
 
-    /// Reads the clock, and returns the Unix time in milliseconds if history may be dropped by it.
-    pub fn check(&mut self, membership: &Membership) -> Option<u64> {
+    /// Returns the checkpoints as of the last check.
+    pub fn checkpoints(&self) -> &Checkpoints {
+        &self.state.checkpoints
+    }
+
+    /// Reads the clock. `confirmed_ms` is the present Unix time, if devices confirm it.
+    pub fn check(&mut self, membership: &Membership, confirmed_ms: Option<u64>) -> Reading {
         let unix_ms = membership.unix_ms();
         let hours = u32::try_from(membership.config().history_hours).unwrap_or(u32::MAX);
-        let Some(period) = Retention::from_hours(hours) else { return Some(unix_ms) };
+        let Some(period) = Retention::from_hours(hours) else {
+            return Reading { trusted_ms: Some(unix_ms), has_checkpoint_expired: false };
+        };
         let catalog = membership.catalog().current();
         let changed = catalog.iter().filter(|(name, _)| !catalog.is_unchanged_since(&self.catalog, name));
         let change_times = changed.flat_map(|(_, entries)| entries).map(|entry| entry.changed_at);
         let now = Instant::now();
-        let record = self.record.next(period, now - self.checked_at, unix_ms, change_times);
-        if record.wait_ms > 0 && self.record.wait_ms == 0 {
+        let elapsed = now - self.checked_at;
+        let record = self.state.record.next(period, elapsed, unix_ms, change_times);
+        if record.wait_ms > 0 && self.state.record.wait_ms == 0 {
             tracing::warn!(
                 hours,
                 "the clock has jumped, or the node was away for long; old history is kept for longer"
             );
         }
-        self.record = record;
+        let checkpoints = &mut self.state.checkpoints;
+        let confirmed_before = checkpoints.confirmed_ms;
+        let period_ms = u64::from(hours) * 3_600_000;
+        let has_checkpoint_expired = checkpoints.advance(&catalog, period_ms, elapsed.as_millis() as u64, confirmed_ms);
+        let is_urgent = record.wait_ms > self.stored.wait_ms || checkpoints.confirmed_ms != confirmed_before;
+        self.state.record = record;
         self.checked_at = now;
         self.catalog = catalog;
-        if record.wait_ms > self.stored.wait_ms || unix_ms.abs_diff(self.stored.unix_ms) >= STORE_INTERVAL_MS {
+        if is_urgent || unix_ms.abs_diff(self.stored.unix_ms) >= STORE_INTERVAL_MS {
             self.stored = record;
-            if let Err(error) = membership.state_dir().store_value(CLOCK_FILE, &record) {
+            if let Err(error) = membership.state_dir().store_value(CLOCK_FILE, &self.state) {
                 tracing::warn!(%error, "cannot store the time");
             }
         }
-        (record.wait_ms == 0).then_some(unix_ms)
+        Reading { trusted_ms: (record.wait_ms == 0).then_some(unix_ms), has_checkpoint_expired }
     }
 }
 
@@ -109,6 +141,12 @@ mod tests {
             waits.push(record.wait_ms / HOUR_MS);
         }
         waits
+    }
+
+    #[test]
+    fn reads_a_file_without_checkpoints() {
+        let state: State = serde_json::from_str(r#"{"unix_ms":1,"wait_ms":2}"#).unwrap();
+        assert_eq!(state.record, Record { unix_ms: 1, wait_ms: 2 });
     }
 
     #[test]

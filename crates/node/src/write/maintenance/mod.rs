@@ -1,7 +1,8 @@
 //! The changes that the Leader makes by itself.
 //!
 //! - `compaction` combines small partitions, and cuts large time ranges by series.
-//! - `history` drops the changes that are too old to be kept, by the time that `history_clock` trusts.
+//! - `history` drops the changes that are too old to be kept, by the time that `history_clock` trusts, or by
+//!   `history_checkpoints`.
 //! - `retention` drops the rows that have expired.
 //! - `reconciler` ends the conflicts that need no decision.
 //! - `lost_partitions` replaces damaged partitions by gaps, and `earlier_statuses` keeps such a loss from publishing a site.
@@ -9,6 +10,7 @@
 pub(crate) mod compaction;
 pub(crate) mod earlier_statuses;
 pub(crate) mod history;
+mod history_checkpoints;
 mod history_clock;
 pub(crate) mod lost_partitions;
 pub(crate) mod reconciler;
