@@ -151,8 +151,12 @@ def test_damaged_site_edits_publish_nothing_but_smoke_alerts_until_the_backup_re
         wait_until(lambda: alert(node) == ("no_data", [True]))
         assert get(node, "public/air") is None
         key = {"overlay-key": (node.dir / ".overlay/cluster.key").read_text().strip()}
+        wait_until(lambda: "air_site_edits" in get(node, "problems"))
         assert post(f"http://{node.state()}/api/v1/back-up", b"", key)[0] == 200
-        wait_until(lambda: get(node, "public/air"))
+        wait_until(lambda: "air_site_edits" not in get(node, "problems"))
+        # The page reuses its failure for a while, unless its settings change.
+        wait_until(lambda: "private" in node.call("site", "air").stdout)
+        node.run("publish", "air", "--title", "Repaired")
         assert json.loads(get(node, "public/air"))["sites"] == []
 
 

@@ -117,7 +117,7 @@ def test_retiring_a_private_site_keeps_its_past_out_of_reports(cluster):
     statuses = {"stays_hidden": ["private", "retired"], "shown_again": ["private", "outdoor", "retired"], "listed_home": ["retired"]}
     lines = [f"past,sensor={site} pm25={5 + hour % 7} {1717200000 + hour * 3600}" for site in statuses for hour in range(24)]
     assert cluster.http(cluster.state("A"), "/write?precision=s", token, "\n".join(lines))[0] == 204
-    (cluster.dir / "places.csv").write_text("sensor,day,status\nlisted_home,2024-05-01,outdoor\nlisted_home,2024-07-15,private\n")
+    (cluster.dir / "places.csv").write_text("sensor,day,status,lat,lon\nlisted_home,2024-05-01,outdoor,42.1,-122.7\nlisted_home,2024-07-15,private,,\n")
     cluster.run("import", "places.csv")
     cluster.run(*"table declare past --site=sensor --interval=1h --value=pm25=pm25:UG/M3 --sites=places --site-status=status".split())
     for site, changes in statuses.items():

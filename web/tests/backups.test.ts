@@ -27,8 +27,10 @@ test("asks for backups, schedules them, and explains a missing disk", ({ page },
     await expect(card).toContainText("No backup is scheduled");
   }));
 
-test("makes every site private if no backup has the damaged edits", ({ page }, info) =>
+test("makes every site private if no backup has the damaged edits", ({ page, allowedErrors }, info) =>
   Cluster.runSingleNode(async (cluster) => {
+    // Queries of the network fail while its edits are missing.
+    allowedErrors.push(/status of 503/);
     await cluster.importCsv("air", ["time,sensor,pm25", "2024-06-01 12:00,home,4", "2024-06-01 12:00,park,5"]);
     await cluster.overlay(..."table declare air --site sensor --value pm25 --interval 1h".split(" "));
     await cluster.overlay("backup", info.outputPath("stick"), "--every", "1d");

@@ -35,7 +35,7 @@ export function Repair({ subject, version, onReset }: { subject: string; version
 
 async function startRepair() {
   await request("POST", "back-up");
-  return "The repair has started. If the problem remains, the backup lacks these rows.";
+  return "The repair has started, and may take some minutes. If the problem remains, the backup lacks these rows.";
 }
 
 /** Replaces the table `edits`. */
