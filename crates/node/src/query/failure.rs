@@ -38,8 +38,13 @@ pub(crate) fn execution_failure(error: &DataFusionError, me: &NodeId) -> Failure
                     _ => Reason::MissingPartitions,
                 };
                 let first_gap = gaps.first().map(|unread| &unread.gap);
+                let mut node = first_gap.and_then(|gap| gap.node.clone());
+                // On a busy Leader, the deadline can pass before any node was asked.
+                if node.is_none() && reason == Reason::Deadline {
+                    node = Some(me.clone());
+                }
                 Failure {
-                    node: first_gap.and_then(|gap| gap.node.clone()),
+                    node,
                     route: first_gap.map(|gap| gap.route.clone()).unwrap_or_default(),
                     dates: gaps.iter().map(|unread| unread.dates.clone()).collect(),
                     ..fail(reason, read_error.to_string())
