@@ -10,7 +10,7 @@ test("asks for backups, schedules them, and explains a missing disk", ({ page },
     await cluster.importCsv("gas", ["time,o3", "2024-06-01 12:00,40"]);
     await page.goto(`${cluster.url}/#session=${cluster.token}`);
     await page.getByRole("link", { name: "Set up backups" }).click();
-    const card = page.getByRole("region", { name: "Backups" });
+    const card = page.getByRole("region", { name: "Backups", exact: true });
     const stick = info.outputPath("stick");
     await card.getByLabel("Folder").fill(stick);
     await button(card, "Schedule backups").click();
