@@ -1,6 +1,6 @@
 // Tests the prompt to schedule backups, and their section of the settings.
 
-import { readdir, readFile, rm, writeFile } from "node:fs/promises";
+import { cp, readdir, readFile, rm, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { Cluster } from "./cluster";
 import { button, expect, test } from "./fixtures";
@@ -42,6 +42,10 @@ test("makes every site private if no backup has the damaged edits", ({ page, all
       const file = join(cluster.directory, name);
       if (name.endsWith(".parquet") && (await readFile(file)).includes("edited_utc")) await writeFile(file, "damaged");
     }
+    // A node that stops just after a write still has its uploads.
+    const state = join(cluster.directory, "state/nodes/A");
+    await rm(join(state, "uploads"), { recursive: true });
+    await cp(join(state, "copies"), join(state, "uploads"), { recursive: true });
     await cluster.up();
     await expect.poll(async () => JSON.stringify(await cluster.get("problems"))).toContain("air_site_edits");
 

@@ -26,7 +26,7 @@ use overlay_transport::services::UploadFragment;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::open_store;
+use super::{open_store, quarantine};
 use crate::configured::local_datasets::HostData;
 use crate::partitions::{read_replica, to_known_partition};
 
@@ -60,9 +60,15 @@ pub(crate) struct PartialUpload {
 }
 
 impl Uploads {
-    /// Opens the upload directory and indexes the uploads in it.
+    /// Opens the upload directory and indexes the intact uploads in it.
     pub fn open(dir: &Path, disk: &Disk, state_disk: Arc<StateDisk>) -> Result<Uploads, Error> {
         let complete = open_store(dir, disk, &state_disk)?;
+        // A damaged upload would count as a copy, and hide the loss of its partition.
+        for id in complete.ids() {
+            if let Err(cause @ Error::CorruptPartition { .. }) = complete.verify(&id) {
+                quarantine(&complete, &id, &cause);
+            }
+        }
         Ok(Uploads { complete, state_disk, partial: Mutex::default(), holds: Mutex::default() })
     }
 
