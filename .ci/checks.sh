@@ -84,6 +84,7 @@ run_steps() {
     slow datafusion-corpus with_oracles datafusion_corpus
     slow other-suites other_suites
     slow tpch with_release tpch
+    slow workloads with_release workloads
     slow query-simulation with OVERLAY_SEEDS=0..500 long_tests 1 faults_never_cause
     slow reproducibility with OVERLAY_SEEDS=0..20 long_tests 1 same_seed_gives_same_history
     slow write-simulation with OVERLAY_SEEDS=0..500 long_tests 6 no_fault_
@@ -416,6 +417,14 @@ with_release() {
 tpch() {
     install_tool tpch from_pypi tpchgen-cli pyarrow duckdb==1.1.3
     "$tools/tpch/bin/python" -B tests/tpch.py "$target/release/overlay"
+}
+
+workloads() {
+    need_python_packages
+    local suite
+    for suite in h2o ssb unsorted; do
+        "$venv/bin/python" -B benches/generated.py --overlay "$target/release/overlay" --suite "$suite" --rows 0.3 --rounds 1 --peers
+    done
 }
 
 fairness() {

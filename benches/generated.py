@@ -5,14 +5,16 @@
     cargo build --release
     python3 benches/generated.py                  # 300 queries on six sensor networks, half with lookup tables, with a new seed
     python3 benches/generated.py --seed 1 --tables 2 --queries 60 --rows 4 6 --keep /tmp/seed1
-    python3 benches/generated.py --suite h2o      # or tsbs, or only the wide or the long sensor tables
+    python3 benches/generated.py --suite h2o      # or ssb, tsbs, unsorted, or only the wide or the long sensor tables
+    python3 benches/generated.py --suite ssb --rows 60 --peers ClickHouse   # scale factor 10, without DataFusion
     python3 benches/generated.py --previous OLD   # also compares with another build of Overlay
     python3 benches/generated.py --tpch DIR       # after `tests/tpch.py --write DIR`
 
 Method:
-- `workloads.py` has the tables and queries. Overlay is one node with its default limits, which imports each table without
-  options and is queried over HTTP for Arrow. DuckDB and ClickHouse run in process on their own storage, sorted by series and
-  time. DataFusion reads a Parquet file in that order. All use two threads.
+- `workloads.py`, `unsorted_workload.py` and `outside_workloads.py` have the tables and queries.
+- Overlay is one node with its default limits, which imports each table without options and is queried over HTTP for Arrow.
+  DuckDB and ClickHouse run in process on their own storage, sorted by series and time if the table has them.
+  DataFusion reads a Parquet file in that order. All use two threads.
 - Each round runs a query on all systems in turn. Its text differs by a comment, so that no plan or result is cached.
 - Overlay's result must match DuckDB's. A peer that fails or differs is left out for that query. If Overlay fails, its speedup is
   counted as 0.01, and the script exits with 1.
@@ -33,15 +35,19 @@ import tempfile
 from pathlib import Path
 
 import duckdb
+import pyarrow.compute
 import pyarrow.ipc
 import pyarrow.parquet
 
 import importing
+import outside_workloads
+import unsorted_workload
 import workloads
 from analyst import THREADS, are_equal
 from nodes import timed
 
 FAILED_SPEEDUP = 0.01
+PEERS = ["ClickHouse", "DataFusion"]
 PREVIOUS = "the previous build"
 
 
@@ -54,7 +60,11 @@ def open_duckdb(directory, tables):
         if not path.with_suffix(".sorted").exists():
             database.execute(f"""COPY ({table.rows}) TO '{path}.parquet';
                 CREATE OR REPLACE TABLE {table.name} AS FROM '{path}.parquet' {table.order and 'ORDER BY ' + table.order};
-                COPY {table.name} TO '{path}.sorted' (FORMAT parquet); CHECKPOINT""")
+                CHECKPOINT""")
+            if table.order:
+                database.execute(f"COPY {table.name} TO '{path}.sorted' (FORMAT parquet)")
+            else:
+                path.with_suffix(".sorted").hardlink_to(path.with_suffix(".parquet"))
     return lambda sql: database.sql(sql).to_arrow_table()
 
 
@@ -83,7 +93,8 @@ def clickhouse_columns(path):
     names = {"VARCHAR": "String", "TIMESTAMP WITH TIME ZONE": "DateTime('UTC')", "FLOAT": "Float32"}
     columns = []
     for name, sql_type, *_ in duckdb.sql(f"DESCRIBE FROM read_parquet('{path}')").fetchall():
-        nulls, distinct = duckdb.sql(f"SELECT count(*) - count({name}), approx_count_distinct({name}) FROM read_parquet('{path}')").fetchall()[0]
+        values = f"approx_count_distinct({name})" if sql_type == "VARCHAR" else "NULL"
+        nulls, distinct = duckdb.sql(f"SELECT count(*) - count({name}), {values} FROM read_parquet('{path}')").fetchall()[0]
         column_type = f"Nullable({names.get(sql_type, sql_type)})" if nulls else names.get(sql_type, sql_type)
         columns.append(f"{name} LowCardinality({column_type})" if sql_type == "VARCHAR" and distinct < 10_000 else f"{name} {column_type}")
     return ", ".join(columns)
@@ -99,16 +110,16 @@ def open_datafusion(directory, tables):
 
 
 def open_overlay(program, home, directory, tables, stack):
-    """Returns a running node in `home` that has loaded the files of `directory`."""
+    """Returns a running node in `home` that has imported the files of `directory`. It may still be loading them into memory."""
     home.mkdir(exist_ok=True)
     node = importing.new_node(program, home)
-    is_imported = (home / ".overlay").exists()
-    with node:
-        for table in [] if is_imported else tables:
-            node.run("import", str(directory / f"{table.name}.parquet"))
-        node.wait_until_compacted()
-    stack.enter_context(node).wait_until_loaded()
-    return node
+    if not (home / "imported").exists():
+        with node:
+            for table in tables:
+                node.run("import", str(directory / f"{table.name}.parquet"))
+            node.wait_until_compacted()
+        (home / "imported").touch()
+    return stack.enter_context(node)
 
 
 @dataclasses.dataclass
@@ -130,6 +141,20 @@ class Measurement:
         return f"{self.speedup('DuckDB', 'ClickHouse'):5.2f} {self.shape}: {times} ms {self.problem}\n      {' '.join(self.sql.split())}"
 
 
+def is_correct(result, expected):
+    """Compares rows in any order. Only those that are not identical after sorting take the slow path, which allows for rounding errors."""
+    if result.shape != expected.shape or len(result) < 5_000:
+        return are_equal(result, expected)
+    names = [str(index) for index in range(expected.num_columns)]
+    order = [(name, "ascending") for name in names]
+    expected = expected.rename_columns(names).sort_by(order)
+    result = result.rename_columns(names).cast(expected.schema).sort_by(order)
+    differs = pyarrow.repeat(False, len(result))
+    for ours, theirs in zip(result.columns, expected.columns):
+        differs = pyarrow.compute.or_(differs, pyarrow.compute.not_equal(ours, theirs).fill_null(True))
+    return are_equal(result.filter(differs), expected.filter(differs))
+
+
 def measure(systems, shape, sql, rounds):
     """Runs a query on all systems, of which DuckDB must be the first."""
     times = {system: [] for system in systems}
@@ -145,24 +170,38 @@ def measure(systems, shape, sql, rounds):
                 continue
             expected = result if system == "DuckDB" else expected
             times[system].append(seconds * 1e3)
-            if system != "DuckDB" and round_index == 0 and not are_equal(result, expected):
+            if system != "DuckDB" and round_index == 0 and not is_correct(result, expected):
                 problems[system] = f"WRONG: {result.slice(0, 2).to_pylist()} instead of {expected.slice(0, 2).to_pylist()}"
-    medians = {system: statistics.median(ms) for system, ms in times.items() if system not in problems}
+    for system, problem in problems.items():
+        print(f"{shape}: {system} {problem}", flush=True)
+    medians = {system: statistics.median_low(ms) for system, ms in times.items() if system not in problems}
     return Measurement(shape, sql, medians, problems.get("Overlay", ""))
+
+
+def claim(directory, tables):
+    """Creates the directory for these tables. Exits if an earlier run has kept other tables there."""
+    directory.mkdir(parents=True, exist_ok=True)
+    definitions = directory / "definitions"
+    if definitions.exists() and definitions.read_text() != repr(tables):
+        sys.exit(f"{directory} has the tables of another suite, seed or size; choose another directory for --keep")
+    definitions.write_text(repr(tables))
 
 
 def run(directory, tables, queries, arguments):
     """Loads the tables into all systems unless `directory` has them, and measures the queries."""
-    directory.mkdir(parents=True, exist_ok=True)
+    claim(directory, tables)
     with contextlib.ExitStack() as stack:
         systems = {"DuckDB": open_duckdb(directory, tables)}
         if "ClickHouse" in arguments.peers:
             systems["ClickHouse"] = open_clickhouse(directory, tables, stack)
         if "DataFusion" in arguments.peers:
             systems["DataFusion"] = open_datafusion(directory, tables)
-        if arguments.previous:
-            systems[PREVIOUS] = open_overlay(arguments.previous, directory / "previous", directory, tables, stack).table
         node = open_overlay(arguments.overlay, directory, directory, tables, stack)
+        if arguments.previous:
+            previous = open_overlay(arguments.previous, directory / "previous", directory, tables, stack)
+            previous.wait_until_idle()
+            systems[PREVIOUS] = previous.table
+        node.wait_until_idle()
         rows = sum(node.count(table.name) for table in tables)
         print(f"{rows:,} rows; {node.resident() / rows:.1f} resident bytes per row, {node.metric('data_bytes_held')[0] / rows:.1f} for data", flush=True)
         for shape, sql in queries:
@@ -194,31 +233,34 @@ def report(measurements):
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--suite", choices=["sensors", "wide", "long", "h2o", "tsbs"], default="sensors")
+    parser.add_argument("--suite", choices=["sensors", "wide", "long", "unsorted", "h2o", "ssb", "tsbs"], default="sensors")
     parser.add_argument("--tpch", type=Path, metavar="DIR", help="run the TPC-H queries on the files in DIR instead")
     parser.add_argument("--seed", type=int, default=random.randrange(10**6))
     parser.add_argument("--tables", type=int, default=6)
     parser.add_argument("--queries", type=int, default=300, help="for all tables together")
-    parser.add_argument("--rows", type=float, nargs=2, default=[20, 50], metavar=("MIN", "MAX"), help="millions per table; h2o and tsbs have MIN")
-    parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--peers", nargs="*", default=["ClickHouse", "DataFusion"], help="besides DuckDB")
+    parser.add_argument("--rows", type=float, nargs="+", help="millions per table (default: 10); a range for sensors, wide and long (default: 20 50)")
+    parser.add_argument("--rounds", type=int, default=3, help="use at least 2 for times: in the first, the peers may read from disk")
+    parser.add_argument("--peers", nargs="*", choices=PEERS, default=PEERS, help="besides DuckDB")
     parser.add_argument("--only", default="", metavar="REGEX", help="run only the queries whose shape or text matches")
     parser.add_argument("--verbose", action="store_true", help="print the times of every query")
     parser.add_argument("--overlay", type=os.path.abspath, default="target/release/overlay", help="the program (default: %(default)s)")
     parser.add_argument("--previous", type=os.path.abspath, metavar="PROGRAM", help="another build, which imports and holds its own copy of the tables")
     parser.add_argument("--keep", type=os.path.abspath, metavar="DIR", help="keep the loaded data here, for runs with the same tables")
     arguments = parser.parse_args()
-    rows = [int(millions * 1e6) for millions in arguments.rows]
+    millions = arguments.rows or ([20, 50] if arguments.suite in ("sensors", "wide", "long") else [10])
+    rows = [int(millions[0] * 1e6), int(millions[-1] * 1e6)]
     suites = {
         "sensors": workloads.sensors(arguments.seed, arguments.tables, arguments.queries, rows, [workloads.Network, workloads.LongNetwork]),
         "wide": workloads.sensors(arguments.seed, arguments.tables, arguments.queries, rows, [workloads.Network]),
         "long": workloads.sensors(arguments.seed, arguments.tables, arguments.queries, rows, [workloads.LongNetwork]),
-        "h2o": workloads.h2o(rows[0]),
-        "tsbs": workloads.tsbs(rows[0]),
+        "unsorted": unsorted_workload.unsorted(arguments.seed, rows[0]),
+        "h2o": outside_workloads.h2o(rows[0]),
+        "ssb": outside_workloads.ssb(rows[0]),
+        "tsbs": outside_workloads.tsbs(rows[0]),
     }
     print(f"seed {arguments.seed}")
     measurements = []
-    for index, (description, tables, queries) in enumerate(workloads.tpch(arguments.tpch) if arguments.tpch else suites[arguments.suite]):
+    for index, (description, tables, queries) in enumerate(outside_workloads.tpch(arguments.tpch) if arguments.tpch else suites[arguments.suite]):
         print(description, flush=True)
         with tempfile.TemporaryDirectory(prefix="overlay-generated-") as temporary:
             measurements += run(Path(arguments.keep or temporary, str(index)), tables, queries, arguments)

@@ -80,6 +80,14 @@ class Cluster(launcher.Cluster):
         while before != (before := (self.metric("data_bytes_held"), self.resident() >> 23)):
             time.sleep(5)
 
+    def wait_until_idle(self):
+        """Waits for a second in which the nodes use less than a twentieth of a core."""
+        while True:
+            before_s = self.cpu_s()
+            time.sleep(1)
+            if self.cpu_s() - before_s < 0.05:
+                return
+
 
 def process_cpu_s(pid):
     """Returns the CPU time of a process in seconds."""

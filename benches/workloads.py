@@ -1,11 +1,10 @@
-"""Tables and queries for `benches/generated.py`: random sensor networks, wide or with lookup tables, and the shapes of three public benchmarks.
+"""Tables and queries for `benches/generated.py`: random sensor networks, wide or with lookup tables.
 
 A query is in the SQL that PostgreSQL and DuckDB share. Its result is small unless it is a download, and depends on neither ties nor row order.
 """
 
 import dataclasses
 import datetime
-import itertools
 import math
 import random
 import re
@@ -25,6 +24,11 @@ class Table:
 def noise(salt, count, row="i"):
     """Returns an expression for a pseudo-random integer below `count`."""
     return f"(hash({row}, {salt}) % {count})::BIGINT"
+
+
+def one_to(salt, count, row="i"):
+    """Returns an expression for a pseudo-random INTEGER from 1 to `count`, which is independent of those with other salts."""
+    return f"(1 + hash({row} * 64 + {salt}) % {count})::INTEGER"
 
 
 def log_uniform(rng, low, high):
@@ -323,51 +327,3 @@ def sensors(seed, tables, queries, rows, kinds):
         rng = random.Random(f"{seed} {index}")
         network = kinds[index % len(kinds)](f"readings{index}", rng, rng.randint(*rows))
         yield str(network), network.tables(), [network.query(rng) for _ in range(queries // tables)]
-
-
-def h2o(rows):
-    """Yields the shapes of the groupings and joins of h2o.ai's db-benchmark, with 100 small groups."""
-    large = rows // 100
-    table = f"""SELECT 'id' || {noise(1, 100)} AS id1, 'id' || {noise(2, 100)} AS id2, 'id' || {noise(3, large)} AS id3, {noise(4, 100)} AS id4,
-        {noise(5, 100)} AS id5, {noise(6, large)} AS id6, {noise(7, 5)} AS v1, {noise(8, 15)} AS v2, {noise(9, 10**8)} / 1e6 AS v3,
-        (i * 7919) % {rows} AS id7 FROM range({rows}) AS t(i)"""
-    side = lambda name, count: Table(name, f"SELECT i AS id, 'id' || i AS label, {noise(1, 10**8)} / 1e6 AS w FROM range({count * 9 // 10}) AS t(i)")
-    groupings = [
-        ("id1", ["sum(v1)"]), ("id1, id2", ["sum(v1)"]), ("id3", ["sum(v1)", "avg(v3)"]), ("id4", ["avg(v1)", "avg(v2)", "avg(v3)"]),
-        ("id6", ["sum(v1)", "sum(v2)", "sum(v3)"]), ("id4, id5", ["median(v3)", "stddev_samp(v3)"]), ("id3", ["max(v1) - min(v2)"]),
-        ("id2, id4", ["power(corr(v1, v2), 2)"]), ("id1, id2, id3, id4, id5, id6", ["sum(v3)", "count(*)"]),
-    ]
-    queries = [("grouping", summary(f"SELECT {keys}, {named(measures, 'm')} FROM x GROUP BY {keys}", len(measures))) for keys, measures in groupings]
-    ranks = "SELECT v3 AS m0, row_number() OVER (PARTITION BY id6 ORDER BY v3 DESC) AS n FROM x"
-    queries.append(("window", summary(f"SELECT m0 FROM ({ranks}) r WHERE n <= 2", 1)))
-    joins = ["JOIN small ON id4 = id", "JOIN medium ON id6 = id", "LEFT JOIN medium ON id6 = id", "JOIN medium ON id3 = label", "JOIN big ON id7 = id"]
-    queries += [("join", f"SELECT count(*), sum(v3), sum(w) FROM x {join}") for join in joins]
-    yield f"h2o, {rows} rows", [Table("x", table), side("small", 100), side("medium", large), side("big", rows)], queries
-
-
-def tsbs(rows):
-    """Yields the shapes of the DevOps queries of the Time Series Benchmark Suite, for 1,000 hosts that report every 10 s."""
-    fields = [f"usage{index}" for index in range(10)]
-    table = f"""SELECT TIMESTAMPTZ '{START}Z' + to_seconds(i // 1000 * 10) AS ts, 'host_' || i % 1000 AS hostname, 'region ' || i % 1000 % 9 AS region,
-        {', '.join(f'{noise(salt, 101)} AS {name}' for salt, name in enumerate(fields))} FROM range({rows}) AS t(i)"""
-    hosts = lambda count: "hostname IN (" + ", ".join(f"'host_{101 * index}'" for index in range(count)) + ")"
-    hours = lambda count: f"ts >= '{START + datetime.timedelta(hours=1)}' AND ts < '{START + datetime.timedelta(hours=1 + count)}'"
-
-    def by(keys, function, count, where):
-        measures = named([f"{function}({name})" for name in fields[:count]], "m")
-        return summary(f"SELECT {measures} FROM cpu WHERE {where} GROUP BY {keys}", count)
-
-    sizes = itertools.product([1, 5], [(1, 1), (1, 12), (8, 1)])
-    queries = [("single-groupby", by("date_trunc('minute', ts)", "max", count, f"{hosts(h)} AND {hours(t)}")) for count, (h, t) in sizes]
-    queries += [("cpu-max-all", by("date_trunc('hour', ts)", "max", 10, f"{hosts(count)} AND {hours(8)}")) for count in (1, 8)]
-    queries += [("double-groupby", by("date_trunc('hour', ts), hostname", "avg", count, hours(12))) for count in (1, 5, 10)]
-    queries += [("high-cpu", f"SELECT * FROM cpu WHERE usage0 > 99 AND {hours(12)}{where}") for where in ("", f" AND {hosts(1)}")]
-    queries.append(("lastpoint", "SELECT cpu.* FROM cpu JOIN (SELECT hostname AS h, max(ts) AS t FROM cpu GROUP BY 1) l ON hostname = h AND ts = t"))
-    queries.append(("groupby-orderby-limit", f"SELECT date_trunc('minute', ts), max(usage0) FROM cpu WHERE {hours(24)} GROUP BY 1 ORDER BY 1 DESC LIMIT 5"))
-    yield f"TSBS, {rows} rows", [Table("cpu", table, "hostname, ts")], queries
-
-
-def tpch(directory):
-    """Yields the tables and queries that `tests/tpch.py --write` has put in `directory`."""
-    tables = [Table(file.stem, f"FROM '{file}'") for file in sorted(directory.glob("*.parquet"))]
-    yield "TPC-H", tables, [(file.stem, file.read_text().strip().rstrip(";")) for file in sorted(directory.glob("*.sql"))]
