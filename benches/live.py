@@ -11,6 +11,7 @@
 Scenarios:
   single   the latency of one writer that sends one row per request
   writers  the throughput of 50 and of 500 such writers
+  devices  the same if each writer is a device with its own token, against the program of --previous
   batches  the throughput and peak memory with four writers of 5,000 rows per request, for a narrow and a TSBS-like schema
   cluster  three nodes with two replicas against one node, and the pause in writes after kill -9 of the Leader
   queries  the latency of small queries with and without writes, and whether acknowledged rows are visible
@@ -321,17 +322,18 @@ class Writer:
         return not data or b"\r\n\r\n" in self.response
 
 
-def write(server, requests, writers, rate=math.inf, nodes=1):
+def write(server, requests, writers, rate=math.inf, nodes=1, tokens=None):
     """Sends pairs of a row count and a body until all are acknowledged, at up to `rate` rows/s, to the first `nodes` nodes.
 
-    Returns the rows per second, and the times at which each request was first sent and was acknowledged.
+    `tokens` has one for each writer. Returns the rows per second, and the times at which each request was first sent and was acknowledged.
     """
-    head = f"POST /write?db={influx.DATABASE} HTTP/1.1\r\nHost: 127.0.0.1\r\nAuthorization: Token {server.key}\r\nContent-Length: %d\r\n\r\n".encode()
     spans = []
     failure = None
     sent_rows = 0
     with selectors.DefaultSelector() as selector:
         everyone = [Writer(server, selector, index % nodes) for index in range(writers)]
+        for writer, token in zip(everyone, tokens or itertools.repeat(server.key)):
+            writer.head = f"POST /write?db={influx.DATABASE} HTTP/1.1\r\nHost: 127.0.0.1\r\nAuthorization: Token {token}\r\nContent-Length: %d\r\n\r\n".encode()
         idle = collections.deque(everyone)
         retries = collections.deque()
         is_exhausted = False
@@ -345,7 +347,7 @@ def write(server, requests, writers, rate=math.inf, nodes=1):
                 if rows:
                     writer = idle.popleft()
                     writer.rows = rows
-                    writer.request = head % len(lines) + lines
+                    writer.request = writer.head % len(lines) + lines
                     writer.sent = time.perf_counter()
                     writer.start()
                     sent_rows += rows
@@ -440,6 +442,38 @@ def writers(arguments, stack):
             print(f"{server.name:18} {rates(results[server])}, {server.rejected} rejected")
             server.rejected = 0
         print(f"{count} writers: {ratio(*results.values())} of InfluxDB's throughput")
+
+
+def devices(arguments, stack):
+    servers = [Overlay(stack, arguments.overlay)]
+    if arguments.previous:
+        servers.append(Overlay(stack, arguments.previous, name="previous"))
+    # The token supplies the site.
+    schema = Schema("air", "pm25", lambda sensor: "air " + air_line(sensor).split()[1])
+    names = [f"s{index:04}" for index in range(max(arguments.writers))]
+    tokens = {}
+    for server in servers:
+        settings = server.cluster.run("device", "add", "line-protocol", *names)
+        tokens[server] = list(dict.fromkeys(re.findall(r"ovl_\w+", settings)))
+        # No round pays for a device's first reading.
+        write(server, itertools.islice(schema.live(1), len(names)), len(names), tokens=tokens[server])
+
+    def measure(server, count):
+        before_s = server.cluster.cpu_s()
+        rate, spans = write(server, schema.live(1, arguments.seconds), count, tokens=tokens[server])
+        return rate, (server.cluster.cpu_s() - before_s) / len(spans) * 1e6
+
+    for count in arguments.writers:
+        results = alternate(servers, arguments.rounds, lambda server: measure(server, count))
+        throughputs = []
+        for server in servers:
+            server.verify(schema)
+            throughput, cpu_us = zip(*results[server])
+            throughputs.append(throughput)
+            print(f"{server.name:18} {count} devices: {rates(throughput)}, {rates(cpu_us, 'µs')} of CPU time each, {server.rejected} rejected")
+            server.rejected = 0
+        if arguments.previous:
+            print(f"{count} devices: {ratio(*throughputs)} of the previous throughput")
 
 
 def batches(arguments, _):
@@ -1003,7 +1037,7 @@ def soak(arguments, stack):
 
 def main():
     quick = [untidy, backfill, dashboards, tables, overlap]
-    scenarios = {scenario.__name__: scenario for scenario in [single, writers, batches, cluster, queries, *quick, soak]}
+    scenarios = {scenario.__name__: scenario for scenario in [single, writers, devices, batches, cluster, queries, *quick, soak]}
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("scenarios", nargs="*", metavar="SCENARIO", default=list(scenarios)[:-1])
     parser.add_argument("--overlay", type=os.path.abspath, default="target/release/overlay", help="the program (default: %(default)s)")
@@ -1013,7 +1047,7 @@ def main():
     for name, type, default, help in [
         ("--rounds", int, 5, "the number of rounds"),
         ("--seconds", float, 2, "the length of a round; twice as long for queries"),
-        ("--preload", int, 500_000, "the rows that are written first, except in batches, cluster and tables"),
+        ("--preload", int, 500_000, "the rows that are written first, except in devices, batches, cluster and tables"),
         ("--sensors", int, 200, "untidy, backfill, dashboards and overlap: the number of sensors, at least 10"),
         ("--batches", int, 15, "backfill: the requests in a round"),
         ("--dashboard-rate", int, 500, "dashboards: the requests of one row per second"),
@@ -1028,7 +1062,7 @@ def main():
         ("--seed", int, 1, "the seed of the values, the mixtures and the queries"),
     ]:
         parser.add_argument(name, type=type, default=default, help=f"{help} (default: %(default)s)")
-    parser.add_argument("--writers", type=int, nargs="+", default=[50, 500], help="writers: their numbers (default: 50 500)")
+    parser.add_argument("--writers", type=int, nargs="+", default=[50, 500], help="writers and devices: their numbers (default: 50 500)")
     parser.add_argument("--schemas", nargs="+", choices=["narrow", "tsbs"], default=["narrow", "tsbs"], help="batches: the schemas (default: both)")
     parser.add_argument("--workloads", nargs="+", choices=WORKLOADS, default=[*WORKLOADS, "mixture"], help="untidy: the workloads (default: all, with two mixtures)")
     parser.add_argument("--panels", nargs="+", choices=PANELS, default=list(PANELS), help="dashboards: the statements (default: all)")

@@ -2,6 +2,7 @@
 
 import contextlib
 import glob
+import http.client
 import json
 import os
 import signal
@@ -21,6 +22,13 @@ DAY_S = 86_400
 
 @pytest.fixture(scope="module")
 def node():
+    with Cluster(linked_config("A", replicas=1)) as node:
+        yield node
+
+
+@pytest.fixture
+def own_node():
+    """A node whose problems no other test sees."""
     with Cluster(linked_config("A", replicas=1)) as node:
         yield node
 
@@ -82,6 +90,36 @@ def test_device_that_exceeds_every_budget_harms_no_other(node):
     limits = ["64 columns", "36 partitions", "32 MiB"]
     wait_until(lambda: all(limit in problems(node, "device_budget").get("shed", "") for limit in limits))
     assert "64 columns" in str(refusals(node, "shed")) and not refusals(node, "barn")
+
+
+def write_together(node, requests):
+    """Sends pairs of a token and lines before it reads any response, so that they share rounds. Returns their statuses."""
+    with contextlib.ExitStack() as stack:
+        connections = [stack.enter_context(contextlib.closing(http.client.HTTPConnection(node.state(), timeout=60))) for _ in requests]
+        for connection, (token, lines) in zip(connections, requests):
+            connection.request("POST", f"/write?precision=s&p={token}", lines.encode())
+        return [connection.getresponse().status for connection in connections]
+
+
+def test_devices_in_one_round_keep_their_sites_clocks_and_budgets(own_node):
+    node = own_node
+    now = int(time.time())
+    leads = {"east": 0, "fast": 5, "west": 0}
+    tokens = {name: add_device(node, "line-protocol", name, "--table", "field") for name in leads}
+
+    def reading(name, second):
+        return tokens[name], f"field pm25={second} {now + 3600 * leads[name] + second}"
+
+    assert write_together(node, [reading(name, 0) for name in leads]) == [204] * 3
+    assert write(node, tokens["west"], [f"field pm10=1 {now - 31 * DAY_S * n}" for n in range(2, 38)]) == 204
+    # A changed value, another site, and one partition too many.
+    faults = [f"field pm25=99 {now}", "field,sensor=east pm25=99", f"field pm25=99 {now - 4000 * DAY_S}"]
+    for index, fault in enumerate(faults):
+        requests = [reading(name, 3 * index + second) for second in (1, 2, 3) for name in leads]
+        assert write_together(node, [*requests, (tokens["west"], fault)]) == [204] * 9 + [400]
+    totals = "sensor, count(*) AS n, sum(pm25) AS total, count(_device_time) AS corrected"
+    rows = select(node, f"SELECT {totals} FROM field WHERE pm25 IS NOT NULL GROUP BY 1 ORDER BY 1")
+    assert [list(row.values()) for row in rows] == [["east", 10, 45, 0], ["fast", 10, 45, 10], ["west", 10, 45, 0]]
 
 
 def test_token_of_init_has_clocks_and_a_budget(request):

@@ -19,7 +19,7 @@ use crate::devices::DeviceGrant;
 pub const TOKENS_MAX: usize = 10_000;
 /// How long an expired token stays listed: 30 days.
 const EXPIRED_RETENTION_S: u64 = 30 * 86_400;
-/// The same for an invitation. It is short, because every person can create some, and must not fill the table.
+/// How long an expired invitation stays listed: one day. Every person can create invitations, which must not fill the table.
 const EXPIRED_INVITATION_RETENTION_S: u64 = 86_400;
 
 /// The permission level of a token. Each level includes the ones before it, except that `Append` cannot read, and

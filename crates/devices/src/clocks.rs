@@ -47,7 +47,7 @@ pub struct Now {
 pub struct StoredClocks {
     /// The device and the site of each clock that was right.
     right: BTreeSet<(String, String)>,
-    /// The same of each fast clock, with its lead.
+    /// The device, the site and the lead of each fast clock.
     #[serde(default)]
     fast: Vec<(String, String, Lead)>,
     /// The start of the last hour in which the node's clock was trusted.

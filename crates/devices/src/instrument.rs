@@ -62,9 +62,14 @@ impl Instrument {
         Instrument { placement: Some(placement), ..Instrument::default() }
     }
 
+    /// Returns whether a key is bound, or listed as unbound.
+    pub fn has_key(&self, key: &str) -> bool {
+        self.unbound.contains(key) || self.bindings.contains_key(key)
+    }
+
     /// Lists a key as unbound, unless it is bound or the list is full. The name of a standard column always fits.
     pub fn note_key(&mut self, key: &str) {
-        if self.unbound.contains(key) || self.bindings.contains_key(key) || key.contains(char::is_control) {
+        if self.has_key(key) || key.contains(char::is_control) {
             return;
         }
         let bytes = key.len() + self.unbound.iter().map(String::len).sum::<usize>();

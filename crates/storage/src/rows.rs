@@ -41,6 +41,9 @@ pub fn sort_partial_rows(
 ) -> Result<RecordBatch, ArrowError> {
     let columns = concat_rows(schema, batches)?.columns().iter().map(canonical_floats).collect();
     let rows = RecordBatch::try_new(Arc::clone(schema.arrow()), columns)?;
+    if rows.num_rows() == 1 {
+        return Ok(rows);
+    }
     // A constant column affects neither the groups nor their order, which usually saves the second sort.
     let mut columns = schema.sort_columns();
     let is_constant = |column: &ArrayRef| {

@@ -169,9 +169,9 @@ impl AccessControl {
 
     /// Runs the handler of an authorized request.
     async fn run(&self, mut request: Request, permission: Permission, next: Next) -> Response {
-        let principal = Principal::of(request.extensions()).clone();
+        let principal = Principal::of(request.extensions());
         // Without authentication, the hosts of the cluster read anonymously.
-        if (principal != Principal::Anonymous || permission == Permission::Read)
+        if (*principal != Principal::Anonymous || permission == Permission::Read)
             && let Some(Caller { lease: Some(lease), .. }) = request.extensions().get::<Caller>()
         {
             lease.mark_authorized();
@@ -193,6 +193,7 @@ impl AccessControl {
             }
             return response;
         };
+        let principal = principal.clone();
         let is_inspection = is_inspection(request.method(), request.uri().path());
         if matches!(permission, Permission::Tend | Permission::Admin) && !is_inspection {
             principal.audit(request.uri().path());

@@ -158,8 +158,8 @@ pub struct ForwardedRows {
     pub record: Bytes,
     /// The schema for which an upload was converted, or `None` for line protocol.
     pub upload_schema: Option<TableSchema>,
-    /// The hash of the client's access token, or `None` for the cluster key.
-    pub token_hash: Option<String>,
+    /// The hashes of the access tokens of all clients that have sent the rows. Empty for the cluster key.
+    pub token_hashes: Vec<String>,
     pub billed_team: Option<Team>,
     /// The term of the first node of the path; see [`overlay_cluster::consensus::Attempt`].
     pub term: u64,

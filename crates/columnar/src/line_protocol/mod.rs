@@ -90,6 +90,22 @@ pub struct LineParser {
     pub has_timestamps: bool,
 }
 
+/// One of the texts that are [parsed together](LineParser::parse_together).
+pub struct RequestText {
+    pub text: Bytes,
+    /// The Unix time in nanoseconds for lines without a timestamp.
+    pub arrival_ns: i64,
+    pub confinement: Confinement,
+}
+
+/// The lines of one request in a [`Part`].
+#[derive(Debug, PartialEq, Eq)]
+pub struct RequestLines {
+    pub numbers: Range<u32>,
+    /// Whether one of them has a timestamp.
+    pub has_timestamps: bool,
+}
+
 /// The rows of consecutive lines.
 #[derive(Debug)]
 pub struct Part {
@@ -181,16 +197,21 @@ impl LineParser {
         part.finish(&self.source, self.precision)
     }
 
-    /// Parses `texts`, each with its arrival time, as one part. The parser's own text and arrival time are not used.
+    /// Parses `texts` as one part. The parser's own text, arrival time and confinement are not used.
     ///
-    /// Returns the part and the line numbers of each text in it, or `None` if a line is invalid or the rows would
+    /// Returns the part and the lines of each text in it, or `None` if a line is invalid or the rows would
     /// exceed `bytes_max`.
-    pub fn parse_together(&mut self, texts: &[(Bytes, i64)], bytes_max: usize) -> Option<(Part, Vec<Range<u32>>)> {
+    pub fn parse_together(&mut self, texts: &[&RequestText], bytes_max: usize) -> Option<(Part, Vec<RequestLines>)> {
         let mut line = Line::default();
         let mut part = PartBuilder::default();
-        let mut ranges = Vec::with_capacity(texts.len());
+        let mut requests = Vec::with_capacity(texts.len());
         let mut first = 1;
-        for (text, arrival_ns) in texts {
+        for RequestText { text, arrival_ns, confinement } in texts {
+            if confinement.home_assistant_table != self.confinement.home_assistant_table {
+                part.by_measurement.clear();
+            }
+            self.confinement.clone_from(confinement);
+            self.has_timestamps = false;
             self.arrival_ns = self.precision.truncate(*arrival_ns);
             let mut scanner = Scanner::new(text, (0, first));
             while let Some(scanned) = scanner.next_line(&mut line) {
@@ -201,10 +222,10 @@ impl LineParser {
             }
             // The last line may lack its line break.
             let end = scanner.position().1 + 1;
-            ranges.push(first..end);
+            requests.push(RequestLines { numbers: first..end, has_timestamps: self.has_timestamps });
             first = end;
         }
-        Some((part.finish(&self.source, self.precision), ranges))
+        Some((part.finish(&self.source, self.precision), requests))
     }
 
     /// Returns the table of a line, or an empty string if it has none, and the start of its text.
@@ -289,6 +310,14 @@ impl PartBuilder<'_> {
     fn finish(self, source: &Source, precision: Precision) -> Part {
         let tables = self.tables.into_iter().filter_map(|table| table.finish(source, precision)).collect();
         Part { tables, bytes: self.bytes }
+    }
+}
+
+impl RequestLines {
+    /// Returns the positions of the request's rows in a table, given its [`TableRows::lines`].
+    pub fn rows_in(&self, lines: &[u32]) -> Range<usize> {
+        let start = lines.partition_point(|line| *line < self.numbers.start);
+        start..lines.partition_point(|line| *line < self.numbers.end)
     }
 }
 

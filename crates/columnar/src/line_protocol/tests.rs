@@ -246,12 +246,35 @@ fn result_does_not_depend_on_the_size_of_parts() {
 #[test]
 fn texts_that_are_parsed_together_keep_their_lines_and_arrival_times() {
     let together = |texts: [&'static str; 2], bytes_max| {
-        let texts = [(Bytes::from(texts[0]), 7), (Bytes::from(texts[1]), 8)];
-        parser("", Precision::NANOSECOND).parse_together(&texts, bytes_max)
+        let first = RequestText { text: texts[0].into(), arrival_ns: 7, confinement: Confinement::default() };
+        let second = RequestText { text: texts[1].into(), arrival_ns: 8, confinement: Confinement::default() };
+        parser("", Precision::NANOSECOND).parse_together(&[&first, &second], bytes_max)
     };
-    let (part, ranges) = together(["a,s=x v=1i", "b v=2i 5\na,s=x v=3i\n"], PART_BYTES_MAX).unwrap();
+    let (part, requests) = together(["a,s=x v=1i", "b v=2i 5\na,s=x v=3i\n"], PART_BYTES_MAX).unwrap();
     assert_eq!(format_rows(&part), ["1 a 7 s:tag=x v:Int64=1", "3 a 8 s:tag=x v:Int64=3", "2 b 5 v:Int64=2"]);
-    assert_eq!(ranges, [1..2, 2..5]);
+    assert_eq!(requests[0], RequestLines { numbers: 1..2, has_timestamps: false });
+    assert_eq!(requests[1], RequestLines { numbers: 2..5, has_timestamps: true });
     assert!(together(["a v=\"x", "a v=\" 5"], PART_BYTES_MAX).is_none(), "a string must end within its text");
     assert!(together(["a v=1i", "b v=1i"], 1000).is_none());
+}
+
+#[test]
+fn texts_that_are_parsed_together_keep_their_confinements() {
+    let confined = |text: &'static str, site: &str| RequestText {
+        text: text.into(),
+        arrival_ns: 7,
+        confinement: Confinement { site: Some(("s", site.to_owned())), ..Confinement::default() },
+    };
+    let together = |texts: &[&RequestText]| parser("", Precision::NANOSECOND).parse_together(texts, PART_BYTES_MAX);
+    let first = confined("a v=1i 5", "x");
+    let (part, requests) = together(&[&first, &confined("a v=2i", "y")]).unwrap();
+    assert_eq!(format_rows(&part), ["1 a 5 s:tag=x v:Int64=1", "2 a 7 s:tag=y v:Int64=2"]);
+    assert!(!requests[1].has_timestamps);
+    assert!(together(&[&first, &confined("a,s=x v=2i", "y")]).is_none());
+
+    let mut home = confined("a value=1", "z");
+    home.confinement.home_assistant_table = Some("home".to_owned());
+    let (part, _) = together(&[&first, &home, &first]).unwrap();
+    let tables = Vec::from_iter(part.tables.iter().map(|rows| (rows.table.as_str(), rows.lines.len())));
+    assert_eq!(tables, [("a", 2), ("home", 1)]);
 }

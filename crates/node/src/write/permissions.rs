@@ -1,9 +1,12 @@
 //! The access decisions that depend on the catalog or on the effect of a write.
 
+use std::time::Duration;
+
 use overlay_air_quality::reserved_names::{has_views, owner};
 use overlay_cluster::tables::{PartitionWrite, TableCatalog, TableEntry, TableVersion};
-use overlay_cluster::tokens::AccessRole;
+use overlay_cluster::tokens::{AccessRole, AccessToken, TokenTable};
 use overlay_core::api::failure::Failure;
+use overlay_core::api::reason::Reason;
 use overlay_core::plural::plural;
 use overlay_core::table::SchemaError;
 use overlay_core::{TableSchema, supporting};
@@ -18,6 +21,27 @@ pub fn authorize(node: &NodeContext, token_hash: Option<&str>, table: &str) -> R
     let tokens = node.membership.tokens().table();
     let caller = Principal::Token(valid_token(&tokens.read(), hash, overlay_host::os::unix_time())?.clone());
     caller.check_table(table).map(|()| caller)
+}
+
+/// Like [`authorize`], for the rows of several senders with equal permissions. Returns the first.
+pub fn authorize_all(node: &NodeContext, token_hashes: &[String], table: &str) -> Result<Principal, Failure> {
+    let caller = authorize(node, token_hashes.first().map(String::as_str), table)?;
+    if let Some(first) = caller.token() {
+        let tokens = node.membership.tokens().table();
+        check_equivalent(&tokens.read(), first, &token_hashes[1..], overlay_host::os::unix_time())?;
+    }
+    Ok(caller)
+}
+
+/// Fails unless each of `hashes` is a token that is valid at the Unix time `now`, with the role and the tables of `first`.
+fn check_equivalent(tokens: &TokenTable, first: &AccessToken, hashes: &[String], now: Duration) -> Result<(), Failure> {
+    for hash in hashes {
+        let token = valid_token(tokens, hash, now)?;
+        if token.role != first.role || token.tables != first.tables {
+            return Err(Failure::new(Reason::Forbidden, "the tokens of a combined write have different permissions"));
+        }
+    }
+    Ok(())
 }
 
 /// Fails if the caller's token is no longer valid. Call it when a majority has confirmed that the tokens are current.
@@ -140,5 +164,48 @@ pub fn check_effect(
         Err(caller.deny(&format!("update {} of {name}", plural(write.written.updated, "existing row"))))
     } else {
         Ok(())
+    }
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use overlay_core::api::table_scope::TableScope;
+
+    use super::*;
+
+    /// Returns a valid append token for all tables.
+    pub fn token(hash: &str) -> AccessToken {
+        AccessToken {
+            is_revoked: false,
+            hash: hash.to_owned(),
+            name: hash.to_owned(),
+            team: "all".into(),
+            role: AccessRole::Append,
+            created_s: 0,
+            expires_s: None,
+            tables: TableScope::default(),
+            device: None,
+            person: None,
+            is_for_sensors: false,
+        }
+    }
+
+    #[test]
+    fn every_token_of_a_combined_write_is_checked() {
+        let tables = TableScope::new(["other".to_owned()].into()).unwrap();
+        for (last, expected) in [
+            (token("c"), None),
+            (token("unrelated"), Some(Reason::AccessToken)),
+            (AccessToken { is_revoked: true, ..token("c") }, Some(Reason::AccessToken)),
+            (AccessToken { expires_s: Some(1), ..token("c") }, Some(Reason::AccessToken)),
+            (AccessToken { role: AccessRole::Read, ..token("c") }, Some(Reason::Forbidden)),
+            (AccessToken { tables, ..token("c") }, Some(Reason::Forbidden)),
+        ] {
+            let mut tokens = TokenTable::default();
+            tokens.merge([token("b"), last]);
+            let hashes = ["b".to_owned(), "c".to_owned()];
+            let outcome = check_equivalent(&tokens, &token("a"), &hashes, Duration::from_secs(1));
+            assert_eq!(outcome.err().and_then(|failure| failure.reason), expected);
+        }
     }
 }

@@ -50,8 +50,8 @@ pub struct RowWrite {
     /// The schema for which an upload was converted, or `None` for points. An upload is declined unless all its rows can
     /// enter the log, because only the ordinary write path counts the rows that it updates.
     pub upload_schema: Option<TableSchema>,
-    /// The hash of the caller's access token, or `None` for the cluster key.
-    pub token_hash: Option<String>,
+    /// The hashes of the access tokens of all clients that have sent the rows. Empty for the cluster key.
+    pub token_hashes: Vec<String>,
     pub billed_team: Option<Team>,
     /// If set, the rows are written only if this is the counter of the table's last change.
     pub last_change: Option<u64>,
@@ -265,7 +265,7 @@ mod tests {
             table: table.to_string(),
             rows: rows.clone(),
             upload_schema: None,
-            token_hash: None,
+            token_hashes: Vec::new(),
             billed_team: None,
             last_change: None,
         };

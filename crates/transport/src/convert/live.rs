@@ -17,7 +17,7 @@ message! { LogCall as wire::LogCall { path, log, segment, operation } }
 message! { LogReply as wire::LogReply { segments, data } }
 message! {
     ForwardedRows as wire::ForwardedRows {
-        path, table, record, upload_schema, token_hash, billed_team, term, last_change
+        path, table, record, upload_schema, token_hashes, billed_team, term, last_change
     }
 }
 message! { RowOutcome as wire::RowOutcome { is_declined, rejected } }

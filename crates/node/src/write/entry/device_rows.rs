@@ -4,6 +4,7 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, AsArray, RecordBatch, TimestampMicrosecondArray, TimestampNanosecondArray};
@@ -32,7 +33,7 @@ pub struct Dating {
 #[derive(Default)]
 pub struct Charged {
     pub bytes: u64,
-    /// The positions of the rows that each limit has refused.
+    /// The rows that each limit has refused, counting from the first that was charged.
     pub refused: BTreeMap<Excess, Vec<u32>>,
 }
 
@@ -41,12 +42,15 @@ pub fn times_ns(rows: &RecordBatch) -> &[i64] {
     rows.column(0).as_primitive::<TimestampNanosecondType>().values()
 }
 
-/// Returns the positions of the rows of each site. The site is empty if a row names none.
-pub fn rows_by_site(rows: &RecordBatch) -> BTreeMap<&str, Vec<usize>> {
-    let sites = rows.column_by_name(SITE_TAG);
+/// Groups the `positions` of rows by site, unless none names one. The site is empty for a row without one.
+pub fn rows_by_site(rows: &RecordBatch, positions: Range<usize>) -> BTreeMap<&str, Vec<usize>> {
     let mut by_site = BTreeMap::<&str, Vec<usize>>::new();
-    for row in 0..rows.num_rows() {
-        by_site.entry(sites.and_then(|sites| text(sites, row)).unwrap_or_default()).or_default().push(row);
+    if let Some(sites) = rows.column_by_name(SITE_TAG)
+        && positions.clone().any(|row| sites.is_valid(row))
+    {
+        for row in positions {
+            by_site.entry(text(sites, row).unwrap_or_default()).or_default().push(row);
+        }
     }
     by_site
 }
@@ -82,6 +86,9 @@ pub fn date(rows: &RecordBatch, datings: &[Dating], table: Option<&TableSchema>)
         times.push(time_ns);
         arrivals.push((is_replaced || !agree(time_ns, arrival_ns)).then_some(arrival_ns / 1000));
         device_times.push(is_replaced.then_some(stated_ns / 1000));
+    }
+    if times == times_ns(rows) && arrivals.iter().all(Option::is_none) {
+        return Ok(rows.clone());
     }
     let mut fields = rows.schema_ref().fields().to_vec();
     let mut columns = rows.columns().to_vec();
@@ -122,11 +129,12 @@ pub fn own_new_columns(rows: &RecordBatch, table: Option<&TableSchema>) -> Vec<u
     positions
 }
 
-/// Charges the rows in order. Of their columns, only those at the positions `new` count. A time is recent if it is near
-/// one of the Unix times `present_ns`. If `has_many_sites`, each site is limited too.
+/// Charges the rows at `positions` in order. Of their columns, only those listed in `new` count. A time is recent if it
+/// is near one of the Unix times `present_ns`. If `has_many_sites`, each site is limited too.
 pub fn charge(
     budget: &mut Budget,
     rows: &RecordBatch,
+    positions: Range<usize>,
     new: &[usize],
     table: Option<&TableSchema>,
     present_ns: [i64; 2],
@@ -135,7 +143,7 @@ pub fn charge(
     let granularity = table.and_then(|table| table.granularity).unwrap_or(Granularity::Month);
     let table_columns = table.map_or(0, |table| table.columns.len());
     let mut charged = Charged::default();
-    for (row, time_ns) in times_ns(rows).iter().enumerate() {
+    for (index, row) in positions.enumerate() {
         let sensor = sensor_of(rows, row);
         let mut cost = Cost { table_columns, bytes: ROW_OVERHEAD_BYTES, ..Cost::default() };
         if has_many_sites && sensor.len() <= SITE_BYTES_MAX {
@@ -148,13 +156,13 @@ pub fn charge(
             let field = rows.schema_ref().field(*position);
             cost.new_columns.push((field.name().as_str(), is_tag(field)));
         }
-        let time_s = time_ns.div_euclid(SECOND_NS);
+        let time_s = times_ns(rows)[row].div_euclid(SECOND_NS);
         if present_ns.iter().all(|now_ns| time_s.abs_diff(now_ns / SECOND_NS) > RECENT_DAYS * 86_400) {
             cost.old_partition = granularity.start(time_s);
         }
         match budget.charge(&cost) {
             Ok(()) => charged.bytes += cost.bytes,
-            Err(excess) => charged.refused.entry(excess).or_default().push(to_u32(row)),
+            Err(excess) => charged.refused.entry(excess).or_default().push(to_u32(index)),
         }
     }
     charged

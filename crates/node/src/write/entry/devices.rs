@@ -1,37 +1,26 @@
 //! Converts the messages of devices to line protocol. An instrument keeps only what it has learned from stored lines.
-//!
-//! Each device has its own token, which the Leader checks for every write, so devices share no round. The task of their
-//! table commits them in groups.
 
-use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
-use arrow::array::{Array, RecordBatch};
 use futures::future::BoxFuture;
-use overlay_cluster::devices::{DeviceGrant, HOME_ASSISTANT, LINE_PROTOCOL};
-use overlay_columnar::line_protocol::{LineParser, Precision, RejectedLines, Source, TableRows};
+use overlay_cluster::devices::{HOME_ASSISTANT, LINE_PROTOCOL};
+use overlay_columnar::line_protocol::{Precision, RejectedLines, Source};
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
-use overlay_devices::budget::{GATEWAY_DAILY_BYTES, SENSOR_DAILY_BYTES};
-use overlay_devices::clocks::{Correction, Delivery, Sample};
-use overlay_devices::instrument::Instrument;
-use overlay_devices::registry::InstrumentId;
-use overlay_devices::{Mapping, Message, MessageError, SITE_BYTES_MAX, SITE_TAG};
+use overlay_devices::{Mapping, Message};
 use overlay_frontend::devices::{DeviceMessage, DeviceService};
 use overlay_frontend::lines::{LineRequest, LineService};
 use overlay_membership::context::NodeContext;
 use overlay_transport::principal::Principal;
 use overlay_transport::refusals::WriteDetails;
-use overlay_transport::services::RejectedRows;
-use parking_lot::Mutex;
 
-use super::device_rows::{self, Dating, rows_by_site};
-use super::instruments::{InstrumentCache, UNSTORED_MAX};
-use super::lines::{LineWriter, RowFilter};
-use crate::write::device_records::{Account, DeviceRecords, device_id};
-use crate::write::live::screening::remove_rejected;
+use super::device_filter::DeviceFilter;
+use super::device_rows::Dating;
+use super::instruments::InstrumentCache;
+use super::lines::LineWriter;
+use super::senders::Senders;
+use crate::write::device_records::DeviceRecords;
 
 /// The length of the start of a refused message that is passed on to the record of refusals.
 const EXCERPT_BYTES_MAX: usize = 512;
@@ -42,32 +31,6 @@ pub(crate) struct DeviceWriter {
     pub lines: LineWriter,
     pub instruments: Arc<InstrumentCache>,
     pub records: Arc<DeviceRecords>,
-}
-
-/// One request of a device, on its way to the table.
-struct DeviceFilter<'a> {
-    writer: &'a DeviceWriter,
-    /// `None` for a token that sensors share.
-    grant: Option<&'a DeviceGrant>,
-    device: String,
-    account: Arc<Account>,
-    arrival_ns: i64,
-    /// One for each line that a mapping has written. `None` if the device has written the lines.
-    datings: Option<&'a [Dating]>,
-    /// The instruments that the device's own lines have changed. `None` unless their fields are the keys of instruments.
-    senders: Option<Mutex<Senders<'a>>>,
-    /// The bytes that were charged for rows whose write has not ended.
-    pending_bytes: AtomicU64,
-}
-
-/// The instruments of one request.
-struct Senders<'a> {
-    writer: &'a DeviceWriter,
-    grant: &'a DeviceGrant,
-    device: String,
-    make: &'a str,
-    /// Those that the request has changed, by site.
-    changed: BTreeMap<String, Instrument>,
 }
 
 /// The lines of some messages.
@@ -115,14 +78,14 @@ impl DeviceService for DeviceWriter {
                 return Err(self.node.fail(Reason::NotSynchronized, message));
             };
 
-            let mut senders = Senders::new(self, caller, grant, grant.kind());
+            let mut senders = Senders::new(&self.instruments, &self.records, caller, grant, grant.kind());
             let Converted { text, origins, datings, mut refused } =
                 self.convert(messages.iter(), &mapping, &mut senders);
             if !text.is_empty() {
                 let source = Source::default();
                 let request =
                     LineRequest { body: text.into(), is_gzip: false, precision: Precision::NANOSECOND, source };
-                let rejected = self.write_lines(request, Some(datings.as_slice()), caller, details).await?;
+                let rejected = self.write_lines(request, Some(datings), caller, details).await?;
                 if rejected.count > 0 {
                     senders.changed.clear();
                     let stored = stored_messages(&origins, &rejected).into_iter().map(|index| &messages[index]);
@@ -151,37 +114,23 @@ impl DeviceWriter {
     async fn write_lines(
         &self,
         request: LineRequest,
-        datings: Option<&[Dating]>,
+        datings: Option<Vec<Dating>>,
         caller: &Principal,
         details: &mut WriteDetails,
     ) -> Result<RejectedLines, Failure> {
-        let grant = caller.device();
-        let senders = match grant {
+        let senders = match caller.device() {
             Some(grant) if datings.is_none() && grant.kind() != HOME_ASSISTANT => {
-                Some(Mutex::new(Senders::new(self, caller, grant, LINE_PROTOCOL)))
+                Some(Senders::new(&self.instruments, &self.records, caller, grant, LINE_PROTOCOL))
             }
             _ => None,
         };
-        let device = caller.token().map(device_id).unwrap_or_default();
-        let account = self.records.account(&device);
         let arrival_ns = self.lines.arrival_ns();
-        let filter = DeviceFilter {
-            writer: self,
-            grant,
-            device,
-            account: Arc::clone(&account),
-            arrival_ns,
-            datings,
-            senders,
-            pending_bytes: AtomicU64::new(0),
-        };
-        let outcome = self.lines.write_filtered(request, arrival_ns, caller, details, &filter, &account.turn).await;
-        // Otherwise the repetitions during a failure of the node would use up the budget.
-        account.budget.lock().refund(filter.pending_bytes.load(Ordering::Relaxed));
+        let filter = Arc::new(DeviceFilter::new(&self.records, caller, arrival_ns, datings, senders));
+        let outcome = self.lines.write_request(request, arrival_ns, caller, details, Some(&filter)).await;
         if details.has_stored_rows
-            && let Some(senders) = filter.senders
+            && let Some(senders) = filter.take_senders()
         {
-            senders.into_inner().record().await;
+            senders.record().await;
         }
         outcome
     }
@@ -208,163 +157,6 @@ impl DeviceWriter {
             }
         }
         converted
-    }
-}
-
-impl RowFilter for DeviceFilter<'_> {
-    fn prepare(&self, part: &mut TableRows, parser: &mut LineParser) -> Result<(), Failure> {
-        let node = &self.writer.node;
-        let catalog = node.membership.catalog().current();
-        let table = catalog.current_version(&part.table).map(|version| &version.schema);
-        let datings: Vec<Dating> = match self.datings {
-            Some(all) => part.lines.iter().filter_map(|line| all.get(*line as usize - 1).copied()).collect(),
-            None => self.compare_clocks(&part.rows, parser.has_timestamps),
-        };
-        let dated = device_rows::date(&part.rows, &datings, table);
-        part.rows = dated.map_err(|error| Failure::new(Reason::InvalidRows, error.to_string()))?;
-
-        // The operator has chosen the columns of a mapping.
-        let new = if self.datings.is_some() { Vec::new() } else { device_rows::own_new_columns(&part.rows, table) };
-        let has_many_sites = self.grant.is_none_or(|grant| grant.site.is_none());
-        let is_gateway = has_many_sites || self.grant.is_some_and(|grant| grant.kind() == HOME_ASSISTANT);
-        let uptime = node.now().since_start();
-        // A wrong clock of the node must not use up the device's partitions.
-        let trusted_ns = self.writer.records.clocks().trusted_ns().unwrap_or(self.arrival_ns);
-        let mut budget = self.account.budget.lock();
-        budget.advance(uptime, if is_gateway { GATEWAY_DAILY_BYTES } else { SENSOR_DAILY_BYTES });
-        let present_ns = [self.arrival_ns, trusted_ns];
-        let charged = device_rows::charge(&mut budget, &part.rows, &new, table, present_ns, has_many_sites);
-        drop(budget);
-        self.pending_bytes.fetch_add(charged.bytes, Ordering::Relaxed);
-
-        let mut refused = Vec::new();
-        for (excess, rows) in charged.refused {
-            self.account.refusals.lock().insert(excess, uptime);
-            let reason = excess.to_string();
-            rows.iter().for_each(|row| parser.rejected.add(part.lines[*row as usize], &reason));
-            refused.push(RejectedRows { rows, reason });
-        }
-        if let Some((rows, screening)) = remove_rejected(&part.rows, refused) {
-            part.rows = rows;
-            part.lines = screening.positions.iter().map(|row| part.lines[*row as usize]).collect();
-        }
-        Ok(())
-    }
-
-    fn observe(&self, rows: &RecordBatch, rejected: &[RejectedRows]) {
-        self.pending_bytes.store(0, Ordering::Relaxed);
-        if let Some(senders) = &self.senders {
-            senders.lock().note_fields(rows, rejected);
-        }
-    }
-}
-
-impl DeviceFilter<'_> {
-    /// Returns the dating of each row of line protocol, by the newest time of its site.
-    fn compare_clocks(&self, rows: &RecordBatch, has_timestamps: bool) -> Vec<Dating> {
-        let arrival_ns = self.arrival_ns;
-        let times_ns = device_rows::times_ns(rows);
-        let mut datings = vec![Dating { arrival_ns, correction: Correction::None }; rows.num_rows()];
-        // Home Assistant dates all its entities by one clock.
-        let has_one_clock = self.grant.is_some_and(|grant| grant.kind() == HOME_ASSISTANT);
-        let mut by_sensor = BTreeMap::<Cow<'_, str>, Vec<usize>>::new();
-        for row in 0..rows.num_rows() {
-            let sensor = if has_one_clock { Cow::Borrowed("") } else { device_rows::sensor_of(rows, row) };
-            by_sensor.entry(sensor).or_default().push(row);
-        }
-        for (sensor, own_rows) in by_sensor {
-            let stated_ns = if has_timestamps { own_rows.iter().map(|row| times_ns[*row]).max() } else { None };
-            let sample = Sample { stated_ns, arrival_ns, delivery: Delivery::Buffered };
-            let correction = self.writer.records.clocks().observe(&self.device, &sensor, sample);
-            let correction = correction.extended_to(own_rows.iter().map(|row| times_ns[*row]));
-            for row in own_rows {
-                datings[row].correction = correction;
-            }
-        }
-        datings
-    }
-}
-
-impl<'a> Senders<'a> {
-    fn new(writer: &'a DeviceWriter, caller: &Principal, grant: &'a DeviceGrant, make: &'a str) -> Senders<'a> {
-        let device = caller.token().map(device_id).unwrap_or_default();
-        Senders { writer, grant, device, make, changed: BTreeMap::new() }
-    }
-
-    /// Returns the lines of a message, and the correction of their times.
-    fn convert(
-        &mut self,
-        message: &Message,
-        is_replayed: bool,
-        mapping: &Mapping,
-    ) -> Result<(Vec<String>, Correction), MessageError> {
-        let Some(mut readings) = mapping.read(message, self.grant.site.as_deref())? else {
-            return Ok((Vec::new(), Correction::None));
-        };
-        let delivery = if is_replayed {
-            Delivery::Replayed
-        } else if readings.has_history() {
-            Delivery::Buffered
-        } else {
-            Delivery::Immediate
-        };
-        let sample = Sample { stated_ns: readings.times_ns().max(), arrival_ns: message.received_ns, delivery };
-        let correction = self.writer.records.clocks().observe(&self.device, &readings.site, sample);
-        readings.is_replayed = is_replayed;
-        readings.has_wrong_clock = matches!(correction, Correction::Device(_));
-        let correction = correction.extended_to(readings.times_ns());
-        let before = self.get(&readings.site);
-        let mut instrument = before.clone();
-        let lines = readings.to_lines(&mut instrument, &self.grant.table)?;
-        if !lines.is_empty() && instrument != before {
-            self.changed.insert(readings.site, instrument);
-        }
-        Ok((lines, correction))
-    }
-
-    /// Notes the numeric fields that each site has in the stored rows of line protocol.
-    fn note_fields(&mut self, rows: &RecordBatch, rejected: &[RejectedRows]) {
-        if rows.column_by_name(SITE_TAG).is_none() {
-            return;
-        }
-        let rejected = BTreeSet::from_iter(rejected.iter().flat_map(|group| &group.rows).map(|row| *row as usize));
-        for (site, mut own_rows) in rows_by_site(rows) {
-            own_rows.retain(|row| !rejected.contains(row));
-            let before = self.get(site);
-            let mut instrument = before.clone();
-            for (field, values) in rows.schema_ref().fields().iter().zip(rows.columns()) {
-                if field.data_type().is_numeric() && own_rows.iter().any(|row| values.is_valid(*row)) {
-                    instrument.note_key(field.name());
-                }
-            }
-            if instrument != before && site.len() <= SITE_BYTES_MAX && self.changed.len() < UNSTORED_MAX {
-                self.changed.insert(site.to_owned(), instrument);
-            }
-        }
-    }
-
-    fn get(&self, site: &str) -> Instrument {
-        self.changed
-            .get(site)
-            .cloned()
-            .unwrap_or_else(|| self.writer.instruments.get(&self.grant.table, &self.id(site)))
-    }
-
-    fn id(&self, site: &str) -> InstrumentId {
-        InstrumentId { device: self.device.clone(), site: site.to_owned(), make: self.make.to_owned() }
-    }
-
-    /// Stores the changes to the instruments.
-    async fn record(mut self) {
-        let mut changed = Vec::new();
-        for (site, instrument) in std::mem::take(&mut self.changed) {
-            changed.push((self.id(&site), instrument));
-        }
-        // A new instrument brings a clock, or takes columns. Other changes can wait for the next check.
-        if !changed.is_empty() {
-            self.writer.records.store();
-        }
-        self.writer.instruments.record(&self.grant.table, changed).await;
     }
 }
 

@@ -260,7 +260,7 @@ impl Importer {
             table: upload.table.clone(),
             rows: Some(rows).filter(|rows| rows.get_array_memory_size() <= LOGGED_BYTES_MAX)?,
             upload_schema: Some(schema.clone()),
-            token_hash: token.and_then(Credential::token_hash),
+            token_hashes: Vec::from_iter(token.and_then(Credential::token_hash)),
             billed_team: upload.billed_team.clone(),
             last_change: None,
         };

@@ -11,13 +11,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use arrow::array::RecordBatch;
 use bytes::Bytes;
 use flate2::bufread::MultiGzDecoder;
 use futures::future::BoxFuture;
 use futures::{StreamExt, stream};
 use overlay_cluster::devices::HOME_ASSISTANT;
-use overlay_columnar::line_protocol::{Confinement, LineParser, PART_BYTES_MAX, Part, RejectedLines, TableRows};
+use overlay_columnar::line_protocol::{
+    Confinement, LineParser, PART_BYTES_MAX, Part, RejectedLines, RequestLines, RequestText, TableRows,
+};
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::{FailureKind, Reason};
 use overlay_core::lengths::to_u32;
@@ -31,7 +32,8 @@ use overlay_transport::services::{RejectedRows, RowOutcome};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::rounds::{LaneKey, Lanes, Progress, Signal, Turn, during_turn, own_rejections};
+use super::device_filter::{Charges, DeviceFilter};
+use super::rounds::{LaneKey, Lanes, Progress, RoundOutcome, Signal, Turn, during_turn};
 use crate::write::live::{Arrival, LiveTables, may_take_effect};
 use crate::write::writer::{TableWriter, check_table_name};
 
@@ -60,26 +62,27 @@ pub(crate) struct LineWriter {
     lines_rejected: Arc<AtomicU64>,
     /// One permit for each byte of [`MEMORY_BYTES_MAX`], as scaled to the machine.
     memory: Arc<Semaphore>,
-    lanes: Arc<Lanes<SmallRequest>>,
+    lanes: Arc<Lanes<Arc<SmallRequest>>>,
     last_arrival_ns: Mutex<i64>,
     last_warning: Mutex<Option<Moment>>,
 }
 
 /// The parts of a small request that differ within its lane.
-#[derive(Clone)]
 struct SmallRequest {
-    text: Bytes,
-    arrival_ns: i64,
+    content: RequestText,
     arrival: Arrival,
+    token_hash: Option<String>,
+    /// Either all requests of a lane have one, or none.
+    filter: Option<Arc<DeviceFilter>>,
 }
 
-/// Changes the rows of a request on their way to a table.
-pub(super) trait RowFilter: Sync {
-    /// Changes `rows`, and moves some to the rejected lines of their `parser`.
-    fn prepare(&self, rows: &mut TableRows, parser: &mut LineParser) -> Result<(), Failure>;
-
-    /// Sees the rows that were passed to a table, and those of them that it has rejected.
-    fn observe(&self, rows: &RecordBatch, rejected: &[RejectedRows]);
+/// The requests of a round, once they are parsed.
+struct Round<'a> {
+    /// One of the callers, which have the same permissions.
+    caller: &'a Principal,
+    token_hashes: Vec<String>,
+    oldest: &'a Arrival,
+    devices: Vec<(&'a DeviceFilter, &'a RequestLines)>,
 }
 
 /// The circumstances of a request that is written by itself.
@@ -88,7 +91,7 @@ struct Context<'a> {
     /// Only a small request has one.
     arrival: Option<&'a Arrival>,
     progress: &'a Progress,
-    filter: Option<&'a dyn RowFilter>,
+    filter: Option<&'a DeviceFilter>,
 }
 
 /// A request with the rows that are to be written next.
@@ -106,21 +109,7 @@ impl LineService for LineWriter {
         caller: &'a Principal,
         details: &'a mut WriteDetails,
     ) -> BoxFuture<'a, Result<RejectedLines, Failure>> {
-        Box::pin(async move {
-            let arrival_ns = self.arrival_ns();
-            let request = decompress_if_small(request);
-            let arrival = is_small(&request).then(|| self.live.arrival());
-            let (progress, turn) = match &arrival {
-                Some(arrival) => self.join_round(&request, arrival_ns, arrival, caller).await,
-                None => (Progress::default(), None),
-            };
-            if progress.is_complete {
-                return Ok(RejectedLines::default());
-            }
-            let context = Context { arrival: arrival.as_ref(), progress: &progress, filter: None };
-            let write = self.write_alone(request, arrival_ns, context, caller, details);
-            during_turn(turn, Box::pin(write)).await
-        })
+        Box::pin(self.write_request(request, self.arrival_ns(), caller, details, None))
     }
 }
 
@@ -137,22 +126,32 @@ impl LineWriter {
         }
     }
 
-    /// Writes a request outside any round, and passes its rows through `filter`. A large one waits for `turn`.
-    pub(super) async fn write_filtered(
+    /// Writes a request. It must have a `filter` exactly if its token belongs to sensors.
+    pub(super) async fn write_request(
         &self,
         request: LineRequest,
         arrival_ns: i64,
         caller: &Principal,
         details: &mut WriteDetails,
-        filter: &dyn RowFilter,
-        turn: &tokio::sync::Mutex<()>,
+        filter: Option<&Arc<DeviceFilter>>,
     ) -> Result<RejectedLines, Failure> {
         let request = decompress_if_small(request);
         let arrival = is_small(&request).then(|| self.live.arrival());
-        let progress = Progress::default();
-        let context = Context { arrival: arrival.as_ref(), progress: &progress, filter: Some(filter) };
-        let _turn = if arrival.is_none() { Some(turn.lock().await) } else { None };
-        self.write_alone(request, arrival_ns, context, caller, details).await
+        let (progress, turn) = match &arrival {
+            Some(arrival) => self.join_round(&request, arrival_ns, arrival, caller, filter).await,
+            None => (Progress::default(), None),
+        };
+        if progress.is_complete {
+            details.has_stored_rows = true;
+            return Ok(RejectedLines::default());
+        }
+        let _device_turn = match filter {
+            Some(filter) if arrival.is_none() => Some(filter.account.turn.lock().await),
+            _ => None,
+        };
+        let context = Context { arrival: arrival.as_ref(), progress: &progress, filter: filter.map(Arc::as_ref) };
+        let write = self.write_alone(request, arrival_ns, context, caller, details);
+        during_turn(turn, Box::pin(write)).await
     }
 
     /// Writes a small request together with the others of its lane. Returns the turn instead if there are none.
@@ -162,9 +161,15 @@ impl LineWriter {
         arrival_ns: i64,
         arrival: &Arrival,
         caller: &Principal,
-    ) -> (Progress, Option<Turn<SmallRequest>>) {
-        let own = SmallRequest { text: request.body.clone(), arrival_ns, arrival: arrival.clone() };
-        let turn = match self.lanes.join(LaneKey::new(request, caller), own.clone(), request.body.len()).await {
+        filter: Option<&Arc<DeviceFilter>>,
+    ) -> (Progress, Option<Turn<Arc<SmallRequest>>>) {
+        let own = Arc::new(SmallRequest {
+            content: RequestText { text: request.body.clone(), arrival_ns, confinement: confinement(caller) },
+            arrival: arrival.clone(),
+            token_hash: caller.token().map(|token| token.hash.clone()),
+            filter: filter.cloned(),
+        });
+        let turn = match self.lanes.join(LaneKey::new(request, caller), Arc::clone(&own), request.body.len()).await {
             Some(Signal::Turn(turn)) => turn,
             Some(Signal::Done(progress)) => return (progress, None),
             None => {
@@ -177,8 +182,8 @@ impl LineWriter {
         if others.is_empty() {
             return (Progress::default(), turn);
         }
-        let mut members = vec![&own];
-        members.extend(others.iter().map(|other| &other.request));
+        let mut members = vec![&*own];
+        members.extend(others.iter().map(|other| &*other.request));
         let mut progress = during_turn(turn, Box::pin(self.write_round(members, request, caller))).await;
         let own_progress = progress.remove(0);
         for (other, progress) in others.into_iter().zip(progress) {
@@ -194,52 +199,64 @@ impl LineWriter {
         request: &LineRequest,
         caller: &Principal,
     ) -> Vec<Progress> {
-        let mut progress = vec![Progress::default(); members.len()];
-        let mut texts = Vec::with_capacity(members.len());
-        let mut oldest = &members[0].arrival;
-        for member in &members {
-            texts.push((member.text.clone(), member.arrival_ns));
-            if member.arrival.attempt.term < oldest.attempt.term {
-                oldest = &member.arrival;
-            }
-        }
+        let unwritten = vec![Progress::default(); members.len()];
+        let texts = Vec::from_iter(members.iter().map(|member| &member.content));
         let mut parser = LineParser::new(Bytes::new(), request.precision, 0, self.name_check());
         parser.source = request.source.clone();
-        let Some((part, ranges)) = parser.parse_together(&texts, ROUND_PART_BYTES_MAX) else { return progress };
-        let text_bytes: usize = texts.iter().map(|(text, _)| text.len()).sum();
-        let Ok(_memory) = self.memory.try_acquire_many(to_u32(text_bytes + 2 * part.bytes)) else { return progress };
+        let Some((part, requests)) = parser.parse_together(&texts, ROUND_PART_BYTES_MAX) else { return unwritten };
+        let text_bytes: usize = texts.iter().map(|content| content.text.len()).sum();
+        let Ok(_memory) = self.memory.try_acquire_many(to_u32(text_bytes + 2 * part.bytes)) else { return unwritten };
         if let Some(table) = &parser.table_with_early_time {
             self.warn_about_early_time(table);
         }
 
-        let write = |TableRows { table, rows, lines }: TableRows| async move {
-            let outcome = self.live.write_combined(&table, rows, caller, oldest).await;
-            (table, lines, outcome)
+        let mut round = Round { caller, token_hashes: Vec::new(), oldest: &members[0].arrival, devices: Vec::new() };
+        for (member, lines) in members.iter().zip(&requests) {
+            if member.token_hash.as_ref() != round.token_hashes.last() {
+                round.token_hashes.extend(member.token_hash.clone());
+            }
+            if member.arrival.attempt.term < round.oldest.attempt.term {
+                round.oldest = &member.arrival;
+            }
+            if let Some(filter) = member.filter.as_deref() {
+                round.devices.push((filter, lines));
+            }
+        }
+        let round = &round;
+        let write = |mut rows: TableRows| async move {
+            let outcome = self.write_table_in_round(&mut rows, round).await;
+            (rows.table, rows.lines, outcome)
         };
         let writes: Vec<_> = part.tables.into_iter().map(write).collect();
         let mut pending = stream::iter(writes).buffer_unordered(CONCURRENT_TABLES_MAX);
-        let mut written = Vec::new();
-        let mut is_complete = true;
-        let mut is_uncertain = false;
+        let mut total = RoundOutcome::default();
         while let Some((table, lines, outcome)) = pending.next().await {
-            is_complete &= outcome.as_ref().is_ok_and(|outcome| *outcome == RowOutcome::default());
+            total.is_uncertain |= outcome.as_ref().is_err_and(may_take_effect);
             match outcome {
-                Ok(outcome) if outcome.is_declined => {}
-                Ok(outcome) => written.push((table, lines, outcome.rejected)),
-                Err(failure) => is_uncertain |= may_take_effect(&failure),
+                Ok(outcome) if !outcome.is_declined => total.written.push((table, lines, outcome.rejected)),
+                _ => total.is_partial = true,
             }
         }
-        for (progress, own_lines) in progress.iter_mut().zip(&ranges) {
-            progress.is_complete = is_complete;
-            progress.is_uncertain = is_uncertain;
-            if is_complete {
-                continue;
-            }
-            for (table, lines, rejected) in &written {
-                progress.written.insert(table.clone(), own_rejections(rejected, lines, own_lines));
-            }
+        requests.iter().map(|lines| total.progress(lines)).collect()
+    }
+
+    /// Makes one attempt to write the rows that a round has for a table. Declines them if one exceeds a budget.
+    async fn write_table_in_round(&self, part: &mut TableRows, round: &Round<'_>) -> Result<RowOutcome, Failure> {
+        if !round.caller.may_use(&part.table) {
+            return Ok(RowOutcome::DECLINED);
         }
-        progress
+        let charges = Charges::new(&self.writer.node, part, &round.devices)?;
+        let outcome = if charges.are_within_budgets() {
+            let rows = part.rows.clone();
+            self.live.write_combined(&part.table, rows, round.caller, &round.token_hashes, round.oldest).await
+        } else {
+            Ok(RowOutcome::DECLINED)
+        };
+        match &outcome {
+            Ok(RowOutcome { is_declined: false, rejected }) => charges.confirm(&part.rows, rejected),
+            _ => charges.postpone(&part.table),
+        }
+        outcome
     }
 
     /// Writes what a round has left of a request.
@@ -354,28 +371,22 @@ impl LineWriter {
     async fn write_part(
         &self,
         parsed: &mut Parsed,
-        Context { arrival, progress, filter }: Context<'_>,
+        context: Context<'_>,
         caller: &Principal,
         details: &mut WriteDetails,
     ) -> Result<(), Failure> {
-        let write = |TableRows { table, rows, lines }: TableRows| async move {
-            // A request that fits in a round has only one part.
-            if let Some(rejected) = progress.written.get(&table) {
-                return (Ok(rejected.clone()), lines);
+        let mut writes = Vec::with_capacity(parsed.part.tables.len());
+        for mut rows in std::mem::take(&mut parsed.part.tables) {
+            let charges = match context.filter {
+                Some(filter) if caller.may_use(&rows.table) && !context.progress.written.contains_key(&rows.table) => {
+                    filter.prepare(&self.writer.node, &mut rows, &mut parsed.parser)?
+                }
+                _ => Charges::default(),
+            };
+            if !rows.lines.is_empty() {
+                writes.push(self.write_table(rows, charges, context, caller));
             }
-            let outcome = self.live.write_points(&table, rows.clone(), caller, arrival, progress.is_uncertain).await;
-            if let (Some(filter), Ok(rejected)) = (filter, &outcome) {
-                filter.observe(&rows, rejected);
-            }
-            (outcome, lines)
-        };
-        if let Some(filter) = filter {
-            for rows in parsed.part.tables.iter_mut().filter(|rows| caller.may_use(&rows.table)) {
-                filter.prepare(rows, &mut parsed.parser)?;
-            }
-            parsed.part.tables.retain(|rows| !rows.lines.is_empty());
         }
-        let writes: Vec<_> = parsed.part.tables.drain(..).map(write).collect();
         let mut outcomes = stream::iter(writes).buffer_unordered(CONCURRENT_TABLES_MAX);
         let rejected = &mut parsed.parser.rejected;
         let mut result = Ok(());
@@ -406,6 +417,26 @@ impl LineWriter {
             (details.table, details.line) = parsed.parser.excerpt(line);
         }
         result
+    }
+
+    /// Writes the rows of one table, unless a round has. Returns the outcome and the line of each row.
+    async fn write_table(
+        &self,
+        TableRows { table, rows, lines }: TableRows,
+        charges: Charges<'_>,
+        Context { arrival, progress, .. }: Context<'_>,
+        caller: &Principal,
+    ) -> (Result<Vec<RejectedRows>, Failure>, Vec<u32>) {
+        // A request that fits in a round has only one part.
+        if let Some(rejected) = progress.written.get(&table) {
+            return (Ok(rejected.clone()), lines);
+        }
+        let outcome = self.live.write_points(&table, rows.clone(), caller, arrival, progress.is_uncertain).await;
+        match &outcome {
+            Ok(rejected) => charges.confirm(&rows, rejected),
+            Err(_) => charges.refund(),
+        }
+        (outcome, lines)
     }
 
     fn warn_about_early_time(&self, table: &str) {

@@ -1,17 +1,19 @@
 //! Collects small requests of line protocol, so that they are parsed and written as one.
 //!
-//! Requests with the same caller, parameters and measurements share a *lane*. One of them has the lane's [`Turn`], and
+//! Requests with the same permissions, parameters and measurements share a *lane*. One has the lane's [`Turn`], and
 //! those that arrive meanwhile wait. The first of these gets the next turn, and writes all of them in one *round*.
 //!
 //! A request never waits for others to arrive. It would have waited for the same tables in their queues.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use overlay_columnar::line_protocol::{Precision, Source};
+use overlay_cluster::tokens::AccessRole;
+use overlay_columnar::line_protocol::{Precision, RequestLines, Source};
+use overlay_core::Team;
+use overlay_core::api::table_scope::TableScope;
 use overlay_core::lengths::to_u32;
 use overlay_frontend::lines::LineRequest;
 use overlay_transport::principal::Principal;
@@ -30,14 +32,24 @@ const TURN_TIME_MAX: Duration = Duration::from_millis(20);
 /// The waiting requests of each lane in which some request has the turn.
 pub struct Lanes<R>(Mutex<BTreeMap<Arc<LaneKey>, VecDeque<Waiter<R>>>>);
 
-/// Identifies a lane by the token, the parameters and the measurements of its requests.
+/// Identifies a lane by the kind of token, the parameters and the measurements of its requests.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub struct LaneKey {
-    token_hash: Option<String>,
+    /// `None` for the cluster key.
+    token: Option<TokenKind>,
     precision: Precision,
     source: Source,
     /// The hashes of the measurements. They only keep a request from waiting for a table that it does not write.
     measurements: BTreeSet<u64>,
+}
+
+/// The properties of a token that apply to a whole round.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct TokenKind {
+    team: Team,
+    role: AccessRole,
+    tables: TableScope,
+    belongs_to_sensors: bool,
 }
 
 pub struct Waiter<R> {
@@ -62,12 +74,42 @@ pub struct Turn<R> {
 /// The outcome of a round for one request. Lines that the round did not store are then written separately.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Progress {
-    /// Whether all its lines are stored. The other fields are then empty.
+    /// Whether it has rows, and all are stored. The other fields are then empty.
     pub is_complete: bool,
     /// The tables that were written, each with the rejected rows of this request.
     pub written: BTreeMap<String, Vec<RejectedRows>>,
     /// Whether the other tables may have some of its rows too.
     pub is_uncertain: bool,
+}
+
+/// The outcome of a round for all its requests.
+#[derive(Default)]
+pub struct RoundOutcome {
+    /// The tables that were written, each with the line of every row and the rejected rows.
+    pub written: Vec<(String, Vec<u32>, Vec<RejectedRows>)>,
+    /// Whether some table was not written, and whether it may have the rows nonetheless.
+    pub is_partial: bool,
+    pub is_uncertain: bool,
+}
+
+impl RoundOutcome {
+    /// Returns the outcome for the request with the lines `own`.
+    pub fn progress(&self, own: &RequestLines) -> Progress {
+        let mut has_rows = false;
+        let mut has_rejections = false;
+        for (_, lines, rejected) in &self.written {
+            has_rows |= !own.rows_in(lines).is_empty();
+            has_rejections |= !own_rejections(rejected, lines, own).is_empty();
+        }
+        if has_rows && !has_rejections && !self.is_partial {
+            return Progress { is_complete: true, ..Progress::default() };
+        }
+        let mut written = BTreeMap::new();
+        for (table, lines, rejected) in &self.written {
+            written.insert(table.clone(), own_rejections(rejected, lines, own));
+        }
+        Progress { is_complete: false, written, is_uncertain: self.is_uncertain }
+    }
 }
 
 impl LaneKey {
@@ -80,12 +122,13 @@ impl LaneKey {
                 measurements.insert(xxh3_64(&line[..=last]));
             }
         }
-        LaneKey {
-            token_hash: caller.token().map(|token| token.hash.clone()),
-            precision: request.precision,
-            source: request.source.clone(),
-            measurements,
-        }
+        let token = caller.token().map(|token| TokenKind {
+            team: token.team.clone(),
+            role: token.role,
+            tables: token.tables.clone(),
+            belongs_to_sensors: token.belongs_to_sensors(),
+        });
+        LaneKey { token, precision: request.precision, source: request.source.clone(), measurements }
     }
 }
 
@@ -171,9 +214,9 @@ pub async fn during_turn<R, F: Future + Unpin>(turn: Option<Turn<R>>, mut work: 
 
 /// Returns the rejected rows of the request with the lines `own`, by their positions in that request. `lines` has the
 /// line of each row of the table in the round.
-pub fn own_rejections(rejected: &[RejectedRows], lines: &[u32], own: &Range<u32>) -> Vec<RejectedRows> {
-    let first_row = |line: u32| to_u32(lines.partition_point(|other| *other < line));
-    let own_rows = first_row(own.start)..first_row(own.end);
+fn own_rejections(rejected: &[RejectedRows], lines: &[u32], own: &RequestLines) -> Vec<RejectedRows> {
+    let own_rows = own.rows_in(lines);
+    let own_rows = to_u32(own_rows.start)..to_u32(own_rows.end);
     let mut parts = Vec::new();
     for part in rejected {
         let rows = part.rows.iter().copied().filter(|row| own_rows.contains(row));
@@ -189,15 +232,21 @@ pub fn own_rejections(rejected: &[RejectedRows], lines: &[u32], own: &Range<u32>
 mod tests {
     use futures::FutureExt;
     use futures::future::{BoxFuture, pending};
+    use overlay_cluster::tokens::AccessToken;
 
     use super::*;
+    use crate::write::permissions::tests::token;
 
     type Joined<'a> = BoxFuture<'a, Option<Signal<usize>>>;
 
     fn key(text: &'static str) -> LaneKey {
+        key_of(text, &Principal::Operator)
+    }
+
+    fn key_of(text: &'static str, caller: &Principal) -> LaneKey {
         let source = Source::default();
         let request = LineRequest { body: text.into(), is_gzip: false, precision: Precision::SECOND, source };
-        LaneKey::new(&request, &Principal::Operator)
+        LaneKey::new(&request, caller)
     }
 
     fn turn(joined: impl Future<Output = Option<Signal<usize>>>) -> Turn<usize> {
@@ -216,6 +265,21 @@ mod tests {
         assert!(key("a,s=x v=1\nb v=1\n") == key("b,s=y w=2\n a v=3\na v=4"));
         assert!(key("a v=1") != key("a v=1\nb v=1"));
         assert!(key("a\\ b v=1") != key("a\\ c v=1"));
+    }
+
+    #[test]
+    fn tokens_share_a_lane_only_with_the_same_team_and_permissions() {
+        let lane = |token: AccessToken| key_of("a v=1", &Principal::Token(token));
+        assert!(lane(token("a")) == lane(token("b")));
+        assert!(lane(AccessToken { role: AccessRole::Admin, ..token("a") }) != key("a v=1"));
+        for other in [
+            AccessToken { team: "other".into(), ..token("b") },
+            AccessToken { role: AccessRole::Write, ..token("b") },
+            AccessToken { tables: TableScope::new(["a".to_owned()].into()).unwrap(), ..token("b") },
+            AccessToken { is_for_sensors: true, ..token("b") },
+        ] {
+            assert!(lane(token("a")) != lane(other));
+        }
     }
 
     #[test]
@@ -259,8 +323,14 @@ mod tests {
         let part = |rows: &[u32], reason: &str| RejectedRows { rows: rows.to_vec(), reason: reason.to_owned() };
         let rejected = [part(&[0, 3, 4], "x"), part(&[1], "y")];
         let lines = [1, 2, 4, 6, 7];
-        assert_eq!(own_rejections(&rejected, &lines, &(1..4)), [part(&[0], "x"), part(&[1], "y")]);
-        assert_eq!(own_rejections(&rejected, &lines, &(4..7)), [part(&[1], "x")]);
-        assert!(own_rejections(&rejected, &lines, &(8..9)).is_empty());
+        let own = |numbers| RequestLines { numbers, has_timestamps: false };
+        assert_eq!(own_rejections(&rejected, &lines, &own(1..4)), [part(&[0], "x"), part(&[1], "y")]);
+        assert_eq!(own_rejections(&rejected, &lines, &own(4..7)), [part(&[1], "x")]);
+        assert!(own_rejections(&rejected, &lines, &own(8..9)).is_empty());
+
+        let written = vec![("a".to_owned(), lines.to_vec(), rejected.to_vec())];
+        let outcome = RoundOutcome { written, ..RoundOutcome::default() };
+        assert_eq!([4..6, 4..7, 8..9].map(|numbers| outcome.progress(&own(numbers)).is_complete), [true, false, false]);
+        assert!(!RoundOutcome { is_partial: true, ..outcome }.progress(&own(4..6)).is_complete);
     }
 }

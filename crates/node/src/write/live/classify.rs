@@ -283,7 +283,7 @@ mod tests {
                 table: "t".to_owned(),
                 rows: rows.unwrap(),
                 upload_schema: None,
-                token_hash: None,
+                token_hashes: Vec::new(),
                 billed_team: None,
                 last_change: None,
             };

@@ -168,7 +168,8 @@ impl LiveTables {
         Ok(rejected)
     }
 
-    /// Makes one attempt to write the points of several requests of one caller. `arrival` is that of the oldest.
+    /// Makes one attempt to write the points of several requests. `token_hashes` lists their tokens, which have the
+    /// team, the role and the tables of `caller`. `arrival` is that of the oldest.
     ///
     /// Declines the points unless each request would have the same effect by itself. An error may concern only one of
     /// the requests, so each must then be repeated with [`LiveTables::write_points`].
@@ -177,6 +178,7 @@ impl LiveTables {
         table: &str,
         rows: RecordBatch,
         caller: &Principal,
+        token_hashes: &[String],
         arrival: &Arrival,
     ) -> Result<RowOutcome, Failure> {
         let catalog = self.writer.node.membership.catalog().current();
@@ -186,7 +188,8 @@ impl LiveTables {
         if !caller.may_use(table) || !classify::can_combine(&version.schema, &rows, may_overwrite) {
             return Ok(RowOutcome::DECLINED);
         }
-        self.write_once(to_write(table, rows, caller), arrival.attempt.clone(), arrival.is_leader).await
+        let write = RowWrite { token_hashes: token_hashes.to_vec(), ..to_write(table, rows, caller) };
+        self.write_once(write, arrival.attempt.clone(), arrival.is_leader).await
     }
 
     /// Rounds the times of points, unless their table needs nanoseconds.
@@ -259,7 +262,7 @@ impl LiveTables {
 
     /// Passes one attempt to the Leader, and abandons it if its outcome is unknown.
     async fn forward(&self, write: RowWrite, attempt: Attempt) -> Result<RowOutcome, Failure> {
-        let RowWrite { table, rows, upload_schema, token_hash, billed_team, last_change } = write;
+        let RowWrite { table, rows, upload_schema, token_hashes, billed_team, last_change } = write;
         let membership = &self.writer.node.membership;
         let leader = membership.leader().id;
         let path = self.writer.logs.path_to(&leader)?;
@@ -270,7 +273,7 @@ impl LiveTables {
             table,
             record,
             upload_schema,
-            token_hash,
+            token_hashes,
             billed_team,
             term,
             last_change,
@@ -296,12 +299,13 @@ impl LiveTables {
         if let Some(link) = self.writer.logs.next_link(&request.path)? {
             return link.write_rows(request, RETRY_TIME).await;
         }
-        let ForwardedRows { path, table, record, upload_schema, token_hash, billed_team, term, last_change } = request;
+        let ForwardedRows { path, table, record, upload_schema, token_hashes, billed_team, term, last_change } =
+            request;
         // A path is never empty.
         let attempt = Attempt { sender: path.nodes()[0].clone(), term };
         let rows = decode_records(&record).batches.pop();
         let rows = rows.ok_or_else(|| self.writer.node.fail(Reason::Corrupt, "the forwarded rows are corrupt"))?;
-        let write = RowWrite { table, rows, upload_schema, token_hash, billed_team, last_change };
+        let write = RowWrite { table, rows, upload_schema, token_hashes, billed_team, last_change };
         self.writer.queues.write(write, attempt).await
     }
 
@@ -388,7 +392,7 @@ fn to_write(table: &str, points: RecordBatch, caller: &Principal) -> RowWrite {
         table: table.to_owned(),
         rows: points,
         upload_schema: None,
-        token_hash: caller.token().map(|token| token.hash.clone()),
+        token_hashes: Vec::from_iter(caller.token().map(|token| token.hash.clone())),
         billed_team: caller.billed_team(None),
         last_change: None,
     }

@@ -27,8 +27,8 @@ pub fn is_trickle((first_ms, previous_ms): (u64, u64), now_ms: u64) -> bool {
         && now_ms.saturating_sub(previous_ms) >= TRICKLE_PAUSE_MIN_MS
 }
 
-/// Returns the first of the newest runs that a write of a trickle is merged with, if any. `sizes` are the numbers of rows
-/// of all runs, and the write has `rows` and `columns`.
+/// Returns the first of the newest runs that a write of a trickle is merged with, if any. `sizes` holds the row count of
+/// each run, oldest first. `rows` and `columns` give the size of the write.
 pub fn trickle_start(sizes: &[usize], mut rows: usize, columns: usize) -> Option<usize> {
     let mut start = None;
     for (index, size) in sizes.iter().enumerate().rev() {

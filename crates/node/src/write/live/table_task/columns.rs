@@ -16,7 +16,7 @@ use crate::write::live::commits;
 use crate::write::live::points::{extended_schema, is_keyed_by_time};
 use crate::write::live::screening::{needs_widening, screen};
 use crate::write::live::widening::{WiderColumns, add_wider_columns};
-use crate::write::permissions::{authorize, check_views_unaffected};
+use crate::write::permissions::{authorize_all, check_views_unaffected};
 use crate::write::queues::{QueuedWrite, RowWrite, changed_meanwhile};
 
 /// The outcome of an attempt to widen columns.
@@ -38,7 +38,7 @@ impl TableTask {
         let mut needs_trial = false;
         for mut queued in group {
             let RowWrite { rows, upload_schema, .. } = &queued.write;
-            let caller = match authorize(&self.writer.node, queued.write.token_hash.as_deref(), &queued.write.table) {
+            let caller = match authorize_all(&self.writer.node, &queued.write.token_hashes, &queued.write.table) {
                 Ok(caller) => caller,
                 Err(failure) => {
                     queued.reply(Err(failure));
@@ -46,6 +46,11 @@ impl TableTask {
                 }
             };
             if let Err(failure) = check_views_unaffected(&self.writer.node, &catalog, &caller, &self.queue.table) {
+                // The message names one token, so each request must get its own.
+                if queued.write.token_hashes.len() > 1 {
+                    queued.reply(Ok(RowOutcome::DECLINED));
+                    continue;
+                }
                 // After a denial of the whole request, a collector would repeat it instead of sending newer lines.
                 let all =
                     RejectedRows { rows: (0..to_u32(rows.num_rows())).collect(), reason: failure.message.clone() };
