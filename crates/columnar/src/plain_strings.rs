@@ -73,7 +73,7 @@ pub fn split_by_decoded_size(batch: &RecordBatch, bytes_max: usize) -> Vec<Range
 }
 
 /// Estimates the size of the largest value in `rows`, in bytes.
-fn row_bytes_max(column: &ArrayRef, rows: Range<usize>) -> usize {
+pub(crate) fn row_bytes_max(column: &ArrayRef, rows: Range<usize>) -> usize {
     // If no dictionary string is longer than this, finding out which ones the rows reference is not worthwhile.
     const SHORT_STRING_BYTES: usize = 128;
     let longest = |strings: &StringArray| strings.offsets().lengths().max().unwrap_or(0);

@@ -2,19 +2,22 @@
 //! footer has arrived.
 
 use std::ops::Range;
+use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Poll, ready};
+use std::time::Duration;
 
 use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
 use futures::stream::{self, BoxStream};
 use futures::{Stream, StreamExt};
-use overlay_columnar::encoding::row_block::message::PackedRows;
-use overlay_columnar::encoding::schema;
+use overlay_columnar::encoding::pending_rows::PendingRows;
+use overlay_columnar::encoding::{row_block, schema};
 use overlay_core::api::failure::Failure;
 use overlay_core::api::query_id::QueryId;
 use overlay_core::api::reason::Reason;
 use overlay_core::api::response::Footer;
+use overlay_core::memory;
 use overlay_transport::chunk_message::ChunkMessage;
 use tokio::sync::oneshot;
 
@@ -28,10 +31,10 @@ const INLINE_OUTPUT_BYTES_MAX: u64 = 2 << 20;
 /// The most bytes of such a result, however few rows it has.
 const INLINE_BYTES_MAX: u64 = 16 << 10;
 
-/// The minimum number of rows decoded and encoded per time slice. This many decoded rows take about 600 kB, so they
-/// stay in the CPU cache until sent, and their memory is reused for the next rows. Fewer rows would mean more time
-/// slices and more batches for the client.
-const BATCH_ROWS_MIN: usize = 4096;
+/// How long [`ResultRowReader::read_ahead`] may delay the first rows.
+const READ_AHEAD_TIME_MAX: Duration = Duration::from_millis(100);
+/// The stored size of the rows at which it stops. A stalled client keeps them in memory.
+const READ_AHEAD_BYTES_MAX: usize = 8 << 20;
 
 /// Reads a result, which must have been requested in the row block encoding. Dropping the reader early cancels the
 /// query if its `cancel_on_disconnect` is set.
@@ -52,13 +55,14 @@ pub struct ResultRowReader {
     stale: Option<String>,
 }
 
-struct OpenMessage {
-    schema: SchemaRef,
-    rows: PackedRows,
-    footer: Option<Footer>,
-    is_last: bool,
-    /// The index of the chunk that follows this message.
-    next_chunk: Option<u64>,
+/// Rows that have been received, and the position in the result after the last of them.
+pub struct OpenMessage {
+    pub rows: PendingRows,
+    pub footer: Option<Footer>,
+    /// Whether the rows end the requested chunks.
+    pub is_last: bool,
+    /// The index of the chunk that follows the rows.
+    pub next_chunk: Option<u64>,
 }
 
 /// A batch of result rows and its position in the result.
@@ -69,20 +73,16 @@ pub struct FrontendBatch {
     pub footer: Option<Footer>,
     /// Whether this is the last batch of the requested chunks.
     pub is_last: bool,
-    /// The index of the next chunk, if the batch ends at a chunk boundary.
-    pub next_chunk: Option<u64>,
 }
 
 impl OpenMessage {
-    /// Decodes the next batch and returns it with the remainder of the message.
-    fn split(mut self) -> Result<(FrontendBatch, Option<OpenMessage>), Failure> {
-        let rows = self.rows.next_batch(&self.schema, BATCH_ROWS_MIN).map_err(|error| conversion_failure(&error))?;
-        Ok(match self.rows.is_empty() {
-            true => {
-                (FrontendBatch { rows, footer: self.footer, is_last: self.is_last, next_chunk: self.next_chunk }, None)
-            }
-            false => (FrontendBatch { rows, footer: None, is_last: false, next_chunk: None }, Some(self)),
-        })
+    /// Decodes the next batch.
+    fn next_batch(&mut self) -> Result<FrontendBatch, Failure> {
+        let rows = self.rows.next_batch().map_err(|error| conversion_failure(&error))?;
+        if !self.rows.is_empty() {
+            return Ok(FrontendBatch { rows, footer: None, is_last: false });
+        }
+        Ok(FrontendBatch { rows, footer: self.footer.take(), is_last: self.is_last })
     }
 }
 
@@ -90,7 +90,7 @@ impl ResultRowReader {
     /// Opens the given range of chunks, or the whole result.
     pub fn open(service: &Service, id: QueryId, chunks: Option<Range<u64>>) -> ResultRowReader {
         let (from, until) = chunks.as_ref().map_or((0, None), |chunks| (chunks.start, Some(chunks.end)));
-        let messages = service.stream(id, from, until, None);
+        let messages = service.stream_unencoded(id, from, until);
         let chunks_left = chunks.map(|chunks| chunks.end - chunks.start);
         ResultRowReader {
             service: Arc::clone(service),
@@ -121,41 +121,94 @@ impl ResultRowReader {
         &mut self,
         convert: impl FnOnce(FrontendBatch) -> Result<T, Failure> + Send + 'static,
     ) -> Result<T, Failure> {
-        let message = match self.unread.take() {
-            Some(unread) => unread,
-            None => self.next_message().await?,
-        };
-        let decode = move || message.split().and_then(|(batch, unread)| Ok((convert(batch)?, unread)));
-        let (converted, unread) = self.compute(decode).await??;
-        self.unread = unread;
-        Ok(converted)
+        self.convert_next(move |message| convert(message.next_batch()?)).await
     }
 
-    /// Receives the next message.
+    /// Lets `convert` take some of the next rows in one time slice. Must not be called after the last rows or an error.
+    pub async fn convert_next<T: Send + 'static>(
+        &mut self,
+        convert: impl FnOnce(&mut OpenMessage) -> Result<T, Failure> + Send + 'static,
+    ) -> Result<T, Failure> {
+        let mut message = self.next_message().await?;
+        let (converted, message) = self.compute(move || (convert(&mut message), message)).await?;
+        if !message.rows.is_empty() {
+            self.unread = Some(message);
+        }
+        converted
+    }
+
+    /// Waits for the next rows, and returns their schema.
+    pub async fn peek_schema(&mut self) -> Result<SchemaRef, Failure> {
+        let message = self.next_message().await?;
+        Ok(Arc::clone(self.unread.insert(message).rows.schema()))
+    }
+
+    /// Receives the whole result as one message, or as much as the limits on time and size allow. Must precede any
+    /// conversion.
+    pub async fn read_ahead(&mut self) -> Result<(), Failure> {
+        let mut message = self.next_message().await?;
+        let mut timer = pin!(tokio::time::sleep(READ_AHEAD_TIME_MAX));
+        while !message.is_last && self.billed_bytes < memory::scaled(READ_AHEAD_BYTES_MAX) {
+            let received = tokio::select! {
+                biased;
+                () = &mut timer => break,
+                received = self.messages.next() => received,
+            };
+            message = self.open_message(received, Some(message.rows)).await?;
+        }
+        self.unread = Some(message);
+        Ok(())
+    }
+
+    /// Takes the unread rows, or else receives the next message.
     async fn next_message(&mut self) -> Result<OpenMessage, Failure> {
+        if let Some(unread) = self.unread.take() {
+            return Ok(unread);
+        }
+        let received = self.messages.next().await;
+        self.open_message(received, None).await
+    }
+
+    /// Opens an item of the stream, and appends its rows to `earlier_rows`.
+    async fn open_message(
+        &mut self,
+        received: Option<Result<ChunkMessage, Failure>>,
+        earlier_rows: Option<PendingRows>,
+    ) -> Result<OpenMessage, Failure> {
         let no_footer = || {
             Failure::new(
                 Reason::NoFooter,
                 "incomplete result: the stream ended before the footer that marks its end; run the query again",
             )
         };
-        let message = self.messages.next().await.ok_or_else(no_footer)??;
+        let message = received.ok_or_else(no_footer)??;
         let schema = match &self.schema {
             Some(schema) => Arc::clone(schema),
             None => schema::decode_schema(&message.schema).map_err(|error| conversion_failure(&error))?,
         };
         let is_first = self.schema.replace(Arc::clone(&schema)).is_none();
-        let ChunkMessage { data, chunks, footer, stale, .. } = message;
+        let ChunkMessage { data, slices, chunks, footer, stale, .. } = message;
         self.stale = stale;
-        self.billed_bytes += data.len();
+        self.billed_bytes += chunks.iter().map(|chunk| chunk.bytes as usize).sum::<usize>();
         if let Some(remaining) = &mut self.chunks_left {
             *remaining = remaining.saturating_sub(chunks.len() as u64);
         }
         let is_last = footer.is_some() || self.chunks_left == Some(0);
         let rows: u64 = chunks.iter().map(|chunk| chunk.rows).sum();
-        self.is_small = is_first && is_last && fits_inline(rows, schema.fields().len() as u64, data.len() as u64);
         let next_chunk = chunks.last().map(|chunk| chunk.index.saturating_add(1));
-        Ok(OpenMessage { schema, rows: PackedRows::new(data, &chunks), footer, is_last, next_chunk })
+        let mut pending = earlier_rows.unwrap_or_else(|| PendingRows::new(Arc::clone(&schema)));
+        pending.append(slices);
+        self.is_small = is_first
+            && is_last
+            && rows <= INLINE_VALUES_MAX
+            && fits_inline(rows, schema.fields().len() as u64, (data.len() + pending.source_bytes()) as u64);
+        // Only the rows from another node are encoded.
+        if !data.is_empty() {
+            let slices =
+                self.compute(move || row_block::message::open(&data.to_contiguous(), &chunks, &schema)).await?;
+            pending.append(slices.map_err(|error| conversion_failure(&error))?);
+        }
+        Ok(OpenMessage { rows: pending, footer, is_last, next_chunk })
     }
 
     /// Bills the query for `bytes` of encoded output, less the bytes already billed.
@@ -193,7 +246,7 @@ impl ResultRowReader {
     }
 }
 
-/// Returns whether a result of `bytes` in the row block encoding may be converted on the sending thread.
+/// Returns whether a result may be converted on the sending thread, if each row reads at most `bytes`.
 fn fits_inline(rows: u64, columns: u64, bytes: u64) -> bool {
     bytes <= INLINE_BYTES_MAX
         && rows.saturating_mul(columns.max(1)) <= INLINE_VALUES_MAX

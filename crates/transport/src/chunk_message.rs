@@ -1,5 +1,6 @@
 //! The unit in which a result is sent to a client: one or more chunks.
 
+use overlay_columnar::RowSlice;
 use overlay_columnar::encoding::{ChunkMeta, EncodedBytes};
 use overlay_core::api::response::Footer;
 
@@ -9,6 +10,8 @@ pub struct ChunkMessage {
     pub chunks: Vec<ChunkMeta>,
     /// The rows, in the query's encoding.
     pub data: EncodedBytes,
+    /// The rows as they are stored, in place of `data`, for a reader in the same process.
+    pub slices: Vec<RowSlice>,
     /// The XXH3 hash of `data`.
     pub checksum: u64,
     /// Whether the result was known to be incomplete when this message was sent.

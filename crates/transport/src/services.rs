@@ -540,6 +540,14 @@ pub trait ClientService: Send + Sync + 'static {
         acknowledged_through: Option<u64>,
     ) -> BoxStream<'static, Result<ChunkMessage, Failure>>;
 
+    /// Like [`ClientService::stream`], but returns [`ChunkMessage::slices`] if the result is stored on this node.
+    fn stream_unencoded(
+        &self,
+        id: QueryId,
+        from_index: u64,
+        until_index: Option<u64>,
+    ) -> BoxStream<'static, Result<ChunkMessage, Failure>>;
+
     /// Cancels a query or frees its result. Returns the query's previous state.
     fn cancel(&self, id: QueryId) -> BoxFuture<'_, Result<QueryState, Failure>>;
 

@@ -164,6 +164,10 @@ async fn every_format_has_the_same_rows() {
                 lines.iter().map(object_row).collect()
             }
             "arrow" => {
+                // The length is absent if a busy machine has delayed the last rows.
+                if !reply.headers.contains("transfer-encoding: chunked") {
+                    assert_eq!(reply.header("content-length"), reply.body.len().to_string());
+                }
                 let reader = StreamReader::try_new(reply.body.as_slice(), None).expect("the body is an Arrow stream");
                 batch_rows(reader.collect::<Result<_, _>>().expect("the batches decode"))
             }

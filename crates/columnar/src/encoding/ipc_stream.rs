@@ -8,14 +8,12 @@ use arrow::error::ArrowError;
 use arrow::ipc::reader::StreamDecoder;
 use arrow::ipc::writer::StreamWriter;
 
+use super::flat_ipc::END_OF_STREAM;
 use super::{DecodeError, catch_decode_panic, compact};
 use crate::array_size::batch_bytes;
 
 /// The name of the encoding.
 pub(super) const NAME: &str = "arrow_ipc";
-
-/// The end-of-stream marker. A stream without it is truncated.
-const END_OF_STREAM: [u8; 8] = [0xff, 0xff, 0xff, 0xff, 0, 0, 0, 0];
 
 /// Encodes one batch as a self-contained stream.
 pub(super) fn write_batch(batch: &RecordBatch) -> Result<Vec<u8>, ArrowError> {

@@ -14,14 +14,17 @@
 //! - [`arrow_ipc`], [`row_block`] and `json` implement the encodings.
 //! - [`size`] bounds the size of a chunk, and [`packing`] decides how many chunks a message contains.
 //! - [`schema`] serializes schemas, and [`encoded_bytes`] holds the buffers of a message.
+//! - [`pending_rows`] converts rows for the frontends, to batches or with [`flat_ipc`].
 //! - `compact` and `ipc_stream` contain Arrow helpers that the encodings share.
 
 pub mod arrow_ipc;
 mod compact;
 pub mod encoded_bytes;
+pub mod flat_ipc;
 mod ipc_stream;
 mod json;
 pub mod packing;
+pub mod pending_rows;
 pub mod row_block;
 pub mod schema;
 pub mod size;
@@ -50,7 +53,8 @@ pub struct ChunkMeta {
 }
 
 impl ChunkMeta {
-    fn new(chunk: &Chunk, bytes: u64) -> ChunkMeta {
+    /// Describes a chunk that adds `bytes` to its message.
+    pub fn new(chunk: &Chunk, bytes: u64) -> ChunkMeta {
         ChunkMeta { index: chunk.index, rows: chunk.rows() as u64, is_last: chunk.is_last, bytes }
     }
 }

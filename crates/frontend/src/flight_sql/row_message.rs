@@ -8,6 +8,7 @@ use arrow::buffer::Buffer;
 use arrow::error::ArrowError;
 use arrow::ipc::root_as_message;
 use bytes::{BufMut, Bytes};
+use overlay_columnar::encoding::flat_ipc::{self, IpcBatch};
 use overlay_core::lengths::to_u32;
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, key_len};
 
@@ -15,9 +16,6 @@ use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, k
 const HEADER_FIELD: u32 = 2;
 const APP_METADATA_FIELD: u32 = 3;
 const BODY_FIELD: u32 = 1000;
-
-/// The prefix of an Arrow IPC message: a continuation marker and the header length.
-const IPC_PREFIX_BYTES: usize = 8;
 
 /// The prefix of a gRPC message: a compression flag and the length.
 const GRPC_PREFIX_BYTES: usize = 5;
@@ -31,6 +29,15 @@ pub struct RowMessage {
 }
 
 impl RowMessage {
+    /// Writes a batch.
+    pub fn from_batch(batch: &IpcBatch) -> RowMessage {
+        let mut bytes = Vec::new();
+        batch.write(&mut bytes);
+        let bytes = Buffer::from_vec(bytes);
+        let header = bytes.slice_with_length(flat_ipc::PREFIX_BYTES, batch.body_start() - flat_ipc::PREFIX_BYTES);
+        RowMessage { header: vec![header], app_metadata: Bytes::new(), body: vec![bytes.slice(batch.body_start())] }
+    }
+
     /// Splits an Arrow IPC stream into its messages.
     ///
     /// # Errors
@@ -41,7 +48,7 @@ impl RowMessage {
         let mut messages = Vec::new();
         while let Some(prefix) = buffers.next() {
             let length =
-                prefix.get(4..IPC_PREFIX_BYTES).and_then(|bytes| bytes.try_into().ok()).map(u32::from_le_bytes);
+                prefix.get(4..flat_ipc::PREFIX_BYTES).and_then(|bytes| bytes.try_into().ok()).map(u32::from_le_bytes);
             let header = take_exact(&mut buffers, length.ok_or_else(|| invalid("missing length"))? as usize);
             let first = header.as_ref().and_then(|header| header.first()).ok_or_else(|| invalid("missing header"))?;
             let parsed = root_as_message(first).map_err(|error| invalid(&error.to_string()))?;

@@ -12,6 +12,8 @@ use arrow_flight::sql::{Command, ProstMessageExt, TicketStatementQuery};
 use bytes::Bytes;
 use futures::{StreamExt, stream};
 use overlay_columnar::encoding::arrow_ipc::ArrowIpc;
+use overlay_columnar::encoding::flat_ipc::is_flat;
+use overlay_columnar::encoding::pending_rows::{IPC_BYTES_MAX, PendingRows};
 use overlay_columnar::encoding::size;
 use overlay_columnar::growing_dictionaries::GrowingDictionaries;
 use overlay_columnar::plain_strings::{cast_to_schema, split_by_decoded_size, with_plain_strings};
@@ -30,11 +32,7 @@ use super::status::to_status;
 use super::{FlightStream, malformed, read_command};
 use crate::Service;
 use crate::direct_read::Encoder;
-use crate::result_rows::{FrontendBatch, ResultRowReader, encoding_failure, prefetch_one};
-
-/// The target size of the rows in one message. Some clients accept at most 4 MiB; smaller messages need more time
-/// slices.
-const BATCH_BYTES: usize = 2 << 20;
+use crate::result_rows::{OpenMessage, ResultRowReader, encoding_failure, prefetch_one};
 
 /// The billed cost of a byte sent over Flight, as a percentage of the cost over HTTP. Drivers accept frames of at most
 /// 16 KiB, so sending takes a third more CPU time. `benches/fairness.py --only protocols` shows the effect on
@@ -122,6 +120,7 @@ impl QueryTicket {
 struct FlightWriter {
     schema: SchemaRef,
     encoder: StreamEncoder,
+    has_sent_schema: bool,
     /// `None` if strings are sent without dictionaries.
     dictionaries: Option<Box<GrowingDictionaries>>,
     /// Messages that have not been taken yet. The last one is a record batch.
@@ -137,7 +136,20 @@ impl FlightWriter {
             None => Arc::new(with_plain_strings(result)),
         };
         let encoder = StreamEncoder::try_new(&schema).map_err(encoding_failure)?;
-        Ok(FlightWriter { schema, encoder, dictionaries, pending_messages: Vec::new() })
+        Ok(FlightWriter { schema, encoder, has_sent_schema: false, dictionaries, pending_messages: Vec::new() })
+    }
+
+    /// Takes the next batch of `rows` and writes it.
+    fn write_next(&mut self, rows: &mut PendingRows) -> Result<(), Failure> {
+        if self.dictionaries.is_some() || !is_flat(rows.schema()) {
+            return self.write(&rows.next_batch().map_err(encoding_failure)?);
+        }
+        if !self.has_sent_schema {
+            // The encoder writes the schema only before a batch.
+            self.encode(&RecordBatch::new_empty(Arc::clone(&self.schema)))?;
+            self.pending_messages.pop();
+        }
+        self.push(RowMessage::from_batch(&rows.next_ipc().map_err(encoding_failure)?))
     }
 
     /// Writes a batch, split into messages that fit the clients' size limit.
@@ -147,7 +159,7 @@ impl FlightWriter {
                 let ready = dictionaries.push(batch).map_err(encoding_failure)?;
                 self.write_dictionary_encoded(&ready)
             }
-            None => split_by_decoded_size(batch, BATCH_BYTES).into_iter().try_for_each(|rows| {
+            None => split_by_decoded_size(batch, IPC_BYTES_MAX).into_iter().try_for_each(|rows| {
                 let rows = cast_to_schema(&batch.slice(rows.start, rows.len()), &self.schema);
                 self.encode(&rows.map_err(encoding_failure)?)
             }),
@@ -156,7 +168,7 @@ impl FlightWriter {
 
     fn write_dictionary_encoded(&mut self, batches: &[RecordBatch]) -> Result<(), Failure> {
         for batch in batches {
-            for rows in size::split_by_size(batch, &ArrowIpc, BATCH_BYTES as u64).map_err(encoding_failure)? {
+            for rows in size::split_by_size(batch, &ArrowIpc, IPC_BYTES_MAX as u64).map_err(encoding_failure)? {
                 self.encode(&batch.slice(rows.start, rows.len()))?;
             }
         }
@@ -165,15 +177,20 @@ impl FlightWriter {
 
     fn encode(&mut self, rows: &RecordBatch) -> Result<(), Failure> {
         let encoded = self.encoder.encode(rows).map_err(encoding_failure)?;
-        for message in RowMessage::from_stream(encoded).map_err(encoding_failure)? {
-            let bytes = message.encoded_len();
-            if bytes > CLIENT_MESSAGE_BYTES_MAX {
-                let detail =
-                    format!("row of {bytes} bytes exceeds the message limit of {CLIENT_MESSAGE_BYTES_MAX} bytes");
-                return Err(Failure::new(Reason::RowBytes, detail));
-            }
-            self.pending_messages.push(message);
+        self.has_sent_schema = true;
+        RowMessage::from_stream(encoded)
+            .map_err(encoding_failure)?
+            .into_iter()
+            .try_for_each(|message| self.push(message))
+    }
+
+    fn push(&mut self, message: RowMessage) -> Result<(), Failure> {
+        let bytes = message.encoded_len();
+        if bytes > CLIENT_MESSAGE_BYTES_MAX {
+            let detail = format!("row of {bytes} bytes exceeds the message limit of {CLIENT_MESSAGE_BYTES_MAX} bytes");
+            return Err(Failure::new(Reason::RowBytes, detail));
         }
+        self.pending_messages.push(message);
         Ok(())
     }
 
@@ -281,23 +298,26 @@ async fn next_messages(
     dictionaries: bool,
     is_resumable: bool,
 ) -> Result<(Vec<Bytes>, Option<FlightWriter>), Failure> {
-    let write = move |batch: FrontendBatch| {
+    let write = move |message: &mut OpenMessage| {
         let mut writer =
-            writer.map_or_else(|| FlightWriter::new(&with_type_names(batch.rows.schema_ref()), dictionaries), Ok)?;
-        if batch.rows.num_rows() > 0 {
-            writer.write(&batch.rows)?;
+            writer.map_or_else(|| FlightWriter::new(&with_type_names(message.rows.schema()), dictionaries), Ok)?;
+        if !message.rows.is_empty() {
+            writer.write_next(&mut message.rows)?;
         }
-        if batch.is_last {
+        if !message.rows.is_empty() {
+            return Ok((writer.take_messages(), Some(writer)));
+        }
+        if message.is_last {
             writer.finish()?;
-        } else if let Some(next_chunk) = batch.next_chunk.filter(|_| is_resumable) {
+        } else if let Some(next_chunk) = message.next_chunk.filter(|_| is_resumable) {
             writer.attach_resume_point(next_chunk)?;
         }
-        if let Some(footer) = &batch.footer {
+        if let Some(footer) = &message.footer {
             writer.attach_footer(footer);
         }
-        Ok((writer.take_messages(), Some(writer).filter(|_| !batch.is_last)))
+        Ok((writer.take_messages(), Some(writer).filter(|_| !message.is_last)))
     };
-    rows.next_as(write).await
+    rows.convert_next(write).await
 }
 
 #[cfg(test)]

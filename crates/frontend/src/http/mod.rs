@@ -1,11 +1,11 @@
 //! The HTTP frontend. It serves queries, uploads, the console, the status, metrics and health checks.
 //!
 //! A response starts only once the first rows are available, so that early errors get a proper status code. A later
-//! error aborts the body without its final HTTP chunk, which every client reports as an error. A truncated result
+//! error aborts the body before its announced end, which every client reports as an error. A truncated result
 //! therefore never looks complete.
 //!
 //! - `parameters` parses query requests.
-//! - `formats` and `compression` encode response bodies.
+//! - `encoded_result` encodes response bodies with `formats`, `arrow_body` and `compression`.
 //! - `byte_ranges` and `retained_results` serve HEAD and Range requests.
 //! - `objects` serves alerts and public pages.
 //! - `tables` lists tables and serves uploads, and `history` lists and reverts their changes.
@@ -17,6 +17,7 @@
 //! - `health` checks that data is available and can be stored, and `notifications` serves problems and their messages.
 //! - `console` serves the files of the web console, and `cluster` the routes that observe and operate the cluster.
 
+mod arrow_body;
 mod backups;
 pub mod basemap;
 mod byte_ranges;
@@ -24,6 +25,7 @@ mod cluster;
 mod compression;
 mod console;
 pub(crate) mod devices;
+mod encoded_result;
 mod formats;
 mod health;
 mod history;
@@ -38,13 +40,9 @@ mod retained_results;
 mod setup;
 mod tables;
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use arrow::array::RecordBatch;
-use arrow::compute::BatchCoalescer;
-use arrow::error::ArrowError;
 use axum::Router;
 use axum::body::{Body, BodyDataStream};
 use axum::extract::{Request, State};
@@ -60,7 +58,7 @@ use overlay_core::api::prometheus::{self, ScrapeFormat};
 use overlay_core::api::query_id::QueryId;
 use overlay_core::api::reason::{FailureKind, Reason};
 use overlay_core::api::request::{QueryKind, QuerySpec};
-use overlay_core::api::response::{Footer, UnassignedDays};
+use overlay_core::api::response::UnassignedDays;
 use overlay_transport::REQUEST_BYTES_MAX;
 use overlay_transport::access_policy::{self, ApiKind};
 use overlay_transport::connector::Caller;
@@ -72,10 +70,11 @@ use tokio::sync::Semaphore;
 
 use super::networks::NetworkService;
 use super::objects::{ObjectForwarder, PublicPages};
-use super::result_rows::{FrontendBatch, ResultRowReader, conversion_failure, prefetch_one};
+use super::result_rows::{ResultRowReader, prefetch_one};
 use super::{ConsoleFiles, HttpServices, Imports, Operator, Service, with_idempotency_key};
 use byte_ranges::{ByteSelection, RangeReaders, ReaderKey, has_if_match, range_failure};
 use compression::BodyCoding;
+use encoded_result::EncodedResult;
 use formats::RowEncoder;
 use parameters::Parameters;
 use retained_results::{RETAINED_BYTES_MAX, RetainedResult, RetainedResults};
@@ -90,11 +89,11 @@ const OPENAPI: &str = include_str!("openapi.json");
 /// Confines the console to its own files. Charts and the editor set styles inline.
 const CONTENT_SECURITY_POLICY: &str = "default-src 'self'; style-src 'self' 'unsafe-inline'; frame-ancestors 'none'";
 
-/// Rows per batch in a result that is served in byte ranges.
-const SLICE_ROWS: usize = 16_384;
-
 /// The maximum number of results computed concurrently for HEAD and Range requests.
 const CONCURRENT_RANGE_QUERIES_MAX: usize = 2;
+
+/// The maximum number of responses that hold rows which were read ahead to find their length.
+const READ_AHEAD_RESULTS_MAX: usize = 4;
 
 /// The state shared by all requests.
 struct HttpFrontend {
@@ -110,6 +109,7 @@ struct HttpFrontend {
     retained: RetainedResults,
     readers: RangeReaders,
     range_query_permits: Semaphore,
+    read_ahead_permits: Arc<Semaphore>,
 }
 
 /// Builds the router.
@@ -128,12 +128,10 @@ pub fn routes(service: Service, imports: Imports, services: HttpServices, uses_t
         retained: RetainedResults::default(),
         readers: RangeReaders::default(),
         range_query_permits: Semaphore::new(CONCURRENT_RANGE_QUERIES_MAX),
+        read_ahead_permits: Arc::new(Semaphore::new(READ_AHEAD_RESULTS_MAX)),
     });
     let router = handlers().fold(Router::new(), |router, (path, handler)| router.route(&path, handler));
-    router
-        .layer(middleware::from_fn_with_state(Arc::clone(&frontend), expire_results))
-        .layer(middleware::map_response(with_security_headers))
-        .with_state(frontend)
+    router.layer(middleware::from_fn_with_state(Arc::clone(&frontend), around_handler)).with_state(frontend)
 }
 
 /// Lists the paths of all routes. Each needs a row in [`overlay_transport::access_policy`].
@@ -315,10 +313,12 @@ async fn serve_query(frontend: &HttpFrontend, request: Request) -> Result<Respon
     }
     let coding = BodyCoding::from_accept_encoding(header_value(header::ACCEPT_ENCODING).unwrap_or_default(), format);
     let id = frontend.service.submit(parameters.spec, &client).await?.id;
-    let mut result = EncodedResult::open(&frontend.service, id, format, coding);
+    let mut result =
+        EncodedResult::open(&frontend.service, id, format, coding).with_read_ahead(&frontend.read_ahead_permits);
     // Type errors surface with the first rows, so encode those before sending the status.
     let first = result.next().await.transpose()?;
     let stale = result.rows.stale().map(str::to_owned);
+    let length = result.length();
     let rest = stream::unfold(Some(result), |result| async move {
         let mut result = result?;
         let next = result.next().await?;
@@ -327,6 +327,9 @@ async fn serve_query(frontend: &HttpFrontend, request: Request) -> Result<Respon
     });
     let body = Body::from_stream(stream::iter(first.map(Ok)).chain(prefetch_one(rest.boxed())));
     let mut response = frontend.with_headers(body.into_response(), id, format, stale, principal);
+    if let Some(length) = length {
+        response.headers_mut().insert(header::CONTENT_LENGTH, HeaderValue::from(length));
+    }
     if let Some(name) = coding.name() {
         response.headers_mut().insert(header::CONTENT_ENCODING, HeaderValue::from_static(name));
     }
@@ -469,129 +472,10 @@ const STALE_HEADER: header::HeaderName = header::HeaderName::from_static("overla
 /// Lists the days that exist in a dataset but cannot be assigned to any node.
 const UNASSIGNED_DAYS_HEADER: header::HeaderName = header::HeaderName::from_static("overlay-unassigned-days");
 
-async fn expire_results(State(frontend): State<Arc<HttpFrontend>>, request: Request, next: Next) -> Response {
+/// Does the work that all routes share. It is one layer, because each layer clones those below it for every request.
+async fn around_handler(State(frontend): State<Arc<HttpFrontend>>, request: Request, next: Next) -> Response {
     frontend.retained.remove_expired();
-    next.run(request).await
-}
-
-/// Encodes the rows of a result as they arrive.
-struct EncodedResult {
-    format: RowFormat,
-    coding: BodyCoding,
-    rows: ResultRowReader,
-    /// `None` until the first message provides the schema.
-    encoder: Option<RowEncoder>,
-    /// Whether rows are regrouped into batches of a fixed size, so that equal rows produce equal bytes.
-    uses_fixed_batches: bool,
-    coalescer: Option<BatchCoalescer>,
-    /// Rows that have not been encoded yet.
-    batches: VecDeque<RecordBatch>,
-    footer: Option<Footer>,
-    /// The data version from the footer, once the last rows have arrived.
-    data_version: String,
-    is_finished: bool,
-}
-
-impl EncodedResult {
-    fn open(service: &Service, id: QueryId, format: RowFormat, coding: BodyCoding) -> EncodedResult {
-        EncodedResult {
-            format,
-            coding,
-            rows: ResultRowReader::open(service, id, None),
-            encoder: None,
-            uses_fixed_batches: false,
-            coalescer: None,
-            batches: VecDeque::new(),
-            footer: None,
-            data_version: String::new(),
-            is_finished: false,
-        }
-    }
-
-    /// Makes the output depend only on the rows and their order, not on how they are batched on arrival.
-    fn with_fixed_batches(self) -> EncodedResult {
-        EncodedResult { uses_fixed_batches: true, ..self }
-    }
-
-    /// Returns the next bytes, or `None` after the last. Must not be called after an error.
-    async fn next(&mut self) -> Option<Result<Bytes, Failure>> {
-        while !self.is_finished {
-            match self.step().await {
-                // The encoder may buffer rows without producing output.
-                Ok(bytes) if bytes.is_empty() => {}
-                other => return Some(other),
-            }
-        }
-        None
-    }
-
-    /// Encodes buffered rows or receives the next message. Only the footer finishes the output.
-    async fn step(&mut self) -> Result<Bytes, Failure> {
-        if let Some(encoder) = self.encoder.take_if(|_| !self.batches.is_empty() || self.footer.is_some()) {
-            return self.write(encoder).await;
-        }
-        let FrontendBatch { rows, footer, .. } = self.rows.next().await?;
-        if self.encoder.is_none() {
-            self.encoder = Some(RowEncoder::new(self.format, self.coding, rows.schema_ref())?);
-        }
-        self.batches = match self.uses_fixed_batches {
-            true => self.regroup(rows, footer.is_some()).await?,
-            false => [rows].into(),
-        };
-        self.footer = footer;
-        Ok(Bytes::new())
-    }
-
-    /// Regroups rows into batches of [`SLICE_ROWS`]. The remainder is buffered until more rows or the last rows arrive.
-    async fn regroup(&mut self, rows: RecordBatch, is_last: bool) -> Result<VecDeque<RecordBatch>, Failure> {
-        let coalescer = self.coalescer.take();
-        let coalesce = move || {
-            let mut coalescer = coalescer.unwrap_or_else(|| BatchCoalescer::new(rows.schema(), SLICE_ROWS));
-            coalescer.push_batch(rows)?;
-            if is_last {
-                coalescer.finish_buffered_batch()?;
-            }
-            let ready: VecDeque<RecordBatch> = std::iter::from_fn(|| coalescer.next_completed_batch()).collect();
-            Ok::<_, ArrowError>((coalescer, ready))
-        };
-        let coalesce_result = self.rows.run_on_cpu_pool(coalesce).await?;
-        let (coalescer, ready) = coalesce_result.map_err(|error| conversion_failure(&error))?;
-        self.coalescer = Some(coalescer);
-        Ok(ready)
-    }
-
-    /// Encodes buffered rows. The last rows also finish the output, so that a short response is sent in one write.
-    async fn write(&mut self, mut encoder: RowEncoder) -> Result<Bytes, Failure> {
-        let mut batches = std::mem::take(&mut self.batches);
-        let footer = self.footer.take();
-        let encode = move || {
-            encoder.write_some(&mut batches)?;
-            if batches.is_empty()
-                && let Some(footer) = &footer
-            {
-                encoder.finish(footer)?;
-            }
-            let bytes = encoder.take_output()?;
-            Ok::<_, Failure>((encoder, batches, footer, bytes))
-        };
-        let (encoder, batches, footer, bytes) = match self.format {
-            // Parquet compresses and describes each column, which is slow even for few rows. A workbook is compressed
-            // as a whole after its last rows.
-            RowFormat::Parquet | RowFormat::Xlsx => self.rows.run_on_cpu_pool(encode).await??,
-            _ => self.rows.compute(encode).await??,
-        };
-        if batches.is_empty()
-            && let Some(footer) = &footer
-        {
-            self.data_version.clone_from(&footer.coverage.manifest_version);
-            self.is_finished = true;
-        }
-        self.encoder = Some(encoder);
-        self.batches = batches;
-        self.footer = footer;
-        self.rows.bill_sent(bytes.len());
-        Ok(bytes)
-    }
+    with_security_headers(next.run(request).await).await
 }
 
 /// Builds the JSON error response for a failure, with the matching status code.

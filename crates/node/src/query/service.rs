@@ -13,8 +13,8 @@ use futures::stream::{self, BoxStream};
 use futures::{FutureExt, StreamExt};
 use overlay_cluster::publications::PUBLIC_TEAM;
 use overlay_cluster::routing::forwarding;
-use overlay_columnar::encoding::EncodedBytes;
 use overlay_columnar::encoding::schema::encode_schema;
+use overlay_columnar::encoding::{ChunkMeta, EncodedBytes};
 use overlay_columnar::{Chunk, RowSlice};
 use overlay_core::api::failure::Failure;
 use overlay_core::api::query_id::QueryId;
@@ -61,12 +61,18 @@ const BACKGROUND_CLIENTS: [&str; 3] = [ALERTS_CLIENT, PUBLIC_TEAM, "console"];
 #[derive(Clone)]
 pub struct QueryService {
     runner: Arc<QueryRunner>,
+    encodes_rows: bool,
 }
 
 impl QueryService {
     /// Creates the API for the queries that `runner` executes.
     pub fn new(runner: Arc<QueryRunner>) -> QueryService {
-        QueryService { runner }
+        QueryService { runner, encodes_rows: true }
+    }
+
+    /// Returns an API whose messages have [`ChunkMessage::slices`] instead of encoded rows.
+    pub fn without_encoding(&self) -> QueryService {
+        QueryService { encodes_rows: false, ..self.clone() }
     }
 
     /// Submits a query for admission. If `spec.wait` is set, returns when the query has finished.
@@ -214,6 +220,7 @@ impl QueryService {
                     chunks: Vec::new(),
                     checksum: data.checksum(),
                     data,
+                    slices: Vec::new(),
                     partial: !footer.coverage.is_complete(),
                     stale: footer.stale.clone(),
                     schema: Vec::new(),
@@ -461,20 +468,24 @@ impl QueryService {
         }
         let encoded_schema =
             if with_schema { encode_schema(&schema).map_err(|error| self.encode_failure(&error))? } else { Vec::new() };
-        let is_cheap = encoding.is_pass_through(&chunks)
-            || (bytes <= INLINE_ENCODE_BYTES_MAX && chunks.iter().all(has_small_blocks));
-        let encode = move || encoding.encode_message(&chunks, &schema);
-        let (encoded, cpu) = match is_cheap {
-            true => {
-                let start = (self.runner.relay.work_clock)();
-                (encode(), (self.runner.relay.work_clock)().since(start))
-            }
-            false => self.run_on_pool(&share, encode).await?,
+        let mut slices = Vec::new();
+        let (encoded, cpu) = if !self.encodes_rows {
+            let metas = chunks.iter().map(|chunk| ChunkMeta::new(chunk, encoding.estimate_bytes(&chunk.slices)));
+            let metas: Vec<ChunkMeta> = metas.collect();
+            slices.extend(chunks.into_iter().flat_map(|chunk| chunk.slices));
+            (Ok((EncodedBytes::default(), metas)), Duration::ZERO)
+        } else if encoding.is_pass_through(&chunks)
+            || (bytes <= INLINE_ENCODE_BYTES_MAX && chunks.iter().all(has_small_blocks))
+        {
+            let start = (self.runner.relay.work_clock)();
+            (encoding.encode_message(&chunks, &schema), (self.runner.relay.work_clock)().since(start))
+        } else {
+            self.run_on_pool(&share, move || encoding.encode_message(&chunks, &schema)).await?
         };
         let node = &self.runner.node;
         let (data, metas) = encoded.map_err(|error| self.encode_failure(&error))?;
         let now = node.now();
-        let bytes = data.len() as u64;
+        let bytes: u64 = metas.iter().map(|meta| meta.bytes).sum();
         {
             let mut registry = self.runner.registry();
             registry.record_encoding(id, Cost { bytes_sent: bytes, ..Cost::cpu(cpu) }, now);
@@ -487,6 +498,7 @@ impl QueryService {
             chunks: metas,
             checksum,
             data,
+            slices,
             partial,
             stale,
             schema: encoded_schema,

@@ -136,6 +136,18 @@ impl ClientService for ClientApi {
         })
     }
 
+    fn stream_unencoded(
+        &self,
+        id: QueryId,
+        from_index: u64,
+        until_index: Option<u64>,
+    ) -> BoxStream<'static, Result<ChunkMessage, Failure>> {
+        match self.remote_owner(id) {
+            Some(_) => self.stream(id, from_index, until_index, None),
+            None => self.queries.without_encoding().stream(id, from_index, until_index, None),
+        }
+    }
+
     fn stream(
         &self,
         id: QueryId,

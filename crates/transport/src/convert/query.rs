@@ -194,6 +194,7 @@ pub(crate) fn batch_from_wire(batch: ChunkBatch) -> Result<ChunkMessage, Failure
     Ok(ChunkMessage {
         chunks: Wire::from_wire(batch.chunks)?,
         data: batch.data,
+        slices: Vec::new(),
         checksum: batch.checksum,
         partial: batch.partial,
         stale: Wire::from_wire(batch.stale)?,
@@ -227,6 +228,7 @@ pub(crate) fn chunk_from_wire(reply: wire::ChunkReply) -> Result<ChunkMessage, F
     Ok(ChunkMessage {
         chunks: vec![ChunkMeta { index: reply.chunk_index, rows: reply.rows, is_last: reply.is_last, bytes }],
         data: reply.data.into(),
+        slices: Vec::new(),
         checksum: reply.checksum,
         partial: reply.partial,
         stale: Wire::from_wire(reply.stale)?,

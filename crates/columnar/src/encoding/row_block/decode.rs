@@ -18,10 +18,13 @@ use arrow::datatypes::{
     UInt32Type, UInt64Type,
 };
 use arrow::error::ArrowError;
+use arrow::util::bit_util::get_bit;
 use overlay_core::lengths::to_u32;
 
-use super::integers::Integer;
+use super::RowBlock;
+use super::integers::{EncodedIntegers, Integer};
 use super::read::{Block, Body, ColumnView};
+use crate::encoding::flat_ipc::column::{FlatColumn, StringRun, Values, padded_buffer};
 use crate::ordered::{self, Number, with_number_type};
 use crate::row_slice::new_batch;
 
@@ -69,6 +72,81 @@ impl<'a> Block<'a> {
 pub(super) fn decode_range(bytes: &[u8], schema: &SchemaRef, rows: Range<usize>) -> Result<RecordBatch, String> {
     let block = Block::parse(bytes, schema)?;
     decode_parts(&[block.part(rows)], schema)
+}
+
+/// Decodes ranges of rows of several blocks into one batch.
+pub(crate) fn decode_ranges(ranges: &[(RowBlock, Range<usize>)], schema: &SchemaRef) -> Result<RecordBatch, String> {
+    let blocks = ranges.iter().map(|(block, _)| Block::parse(block.bytes(), schema));
+    let blocks = blocks.collect::<Result<Vec<_>, _>>()?;
+    let parts: Vec<_> = blocks.iter().zip(ranges).map(|(block, (_, rows))| block.part(rows.clone())).collect();
+    decode_parts(&parts, schema)
+}
+
+/// Returns the columns of a range of flat rows, without expanding the runs of strings. Omits numbers unless `with_numbers`.
+pub(crate) fn flat_columns(
+    block: &RowBlock,
+    rows: Range<usize>,
+    schema: &SchemaRef,
+    with_numbers: bool,
+) -> Result<Vec<FlatColumn>, String> {
+    let block = Block::parse(block.bytes(), schema)?;
+    let part = block.part(rows);
+    let rows = part.rows.len();
+    let mut columns = Vec::with_capacity(block.columns.len());
+    for (index, view) in block.columns.iter().enumerate() {
+        let column = JoinedColumn { parts: std::slice::from_ref(&part), index, rows };
+        columns.push(match &view.body {
+            Body::Strings { lengths, bytes, keys } => {
+                let values = Values::Runs(padded_buffer(bytes), string_runs(&part, view, lengths, keys));
+                FlatColumn { rows, nulls: column.nulls(), values }
+            }
+            Body::Integers(_) | Body::Floats(_) | Body::Decimals(..) if !with_numbers => {
+                FlatColumn { rows, nulls: column.nulls(), values: Values::Omitted }
+            }
+            _ => {
+                let array = column.read(schema.field(index).data_type())?;
+                FlatColumn::from_array(&array).map_err(|error| error.to_string())?
+            }
+        });
+    }
+    Ok(columns)
+}
+
+/// Locates the strings of `part` in a dictionary whose strings have the given `lengths`.
+fn string_runs(
+    part: &BlockPart<'_>,
+    view: &ColumnView<'_>,
+    lengths: &EncodedIntegers<'_>,
+    keys: &EncodedIntegers<'_>,
+) -> Vec<StringRun> {
+    let mut dictionary: Vec<StringRun> = Vec::new();
+    lengths.decode_into(|len: u32| StringRun { start: 0, len, rows: 1 }, &mut dictionary);
+    if let ([only], None) = (dictionary.as_slice(), view.nulls) {
+        return vec![StringRun { rows: to_u32(part.rows.len()), ..*only }];
+    }
+    let mut start = 0;
+    for string in &mut dictionary {
+        string.start = start;
+        start += string.len;
+    }
+    let stored = if view.by_run { part.runs.clone() } else { part.rows.clone() };
+    // The dictionary is empty if all values are null.
+    let empty = StringRun { start: 0, len: 0, rows: 1 };
+    let mut runs: Vec<StringRun> = Vec::new();
+    keys.slice(stored.clone()).decode_into(|key: u32| *dictionary.get(key as usize).unwrap_or(&empty), &mut runs);
+    if let Some(validity) = view.nulls {
+        for (run, index) in runs.iter_mut().zip(stored) {
+            if !get_bit(validity, index) {
+                *run = empty;
+            }
+        }
+    }
+    if view.by_run {
+        for (run, rows) in runs.iter_mut().zip(part.run_rows.iter()) {
+            run.rows = *rows;
+        }
+    }
+    runs
 }
 
 /// Decodes `parts` in order into one batch, without intermediate batches.

@@ -206,57 +206,25 @@ fn read_part<'a>(input: &mut Input<'a>, schema: &'a SchemaRef) -> Result<(Block<
     }
 }
 
-/// Decodes a message a few blocks at a time, ignoring chunk boundaries. It is for callers that convert the rows to
-/// another format.
+/// Validates a message and returns its rows, which remain encoded.
 ///
-/// Decoding everything up front would take five times the size of the message, and the rows would leave the CPU cache
-/// before they are written.
-#[derive(Debug)]
-pub struct PackedRows {
-    unread: EncodedBytes,
-    /// The number of rows that the metadata declares and that have not been decoded yet.
-    rows_left: u64,
-}
-
-impl PackedRows {
-    /// Creates a reader for a message with the given chunk metadata.
-    pub fn new(bytes: EncodedBytes, metas: &[ChunkMeta]) -> PackedRows {
-        PackedRows { unread: bytes, rows_left: metas.iter().fold(0, |rows, meta| rows.saturating_add(meta.rows)) }
+/// # Errors
+/// Fails if the bytes are corrupt or the number of rows differs from the metadata.
+pub fn open(bytes: &Bytes, metas: &[ChunkMeta], schema: &SchemaRef) -> Result<Vec<RowSlice>, DecodeError> {
+    let mut input = Input::new(bytes);
+    let mut slices = Vec::new();
+    while !input.is_empty() {
+        let start = bytes.len() - input.len() + PART_HEADER_BYTES as usize;
+        let (_, rows) = read_part(&mut input, schema).map_err(|reason| decode_error(bytes, reason))?;
+        let block = RowBlock::open(bytes.slice(start..bytes.len() - input.len()), schema)?;
+        slices.push(RowSlice::Packed { block, from: rows.start, rows: rows.len() });
     }
-
-    /// Returns whether the whole message has been decoded.
-    pub fn is_empty(&self) -> bool {
-        self.unread.is_empty() && self.rows_left == 0
+    let expected = metas.iter().fold(0, |rows: u64, meta| rows.saturating_add(meta.rows));
+    let actual: u64 = slices.iter().map(|slice| slice.rows() as u64).sum();
+    if actual != expected {
+        return Err(DecodeError::CountMismatch { quantity: "rows in the message", expected, actual });
     }
-
-    /// Decodes blocks until there are at least `rows_min` rows or the message ends.
-    ///
-    /// # Errors
-    /// Fails if the bytes are corrupt or the number of rows differs from the metadata.
-    pub fn next_batch(&mut self, schema: &SchemaRef, rows_min: usize) -> Result<RecordBatch, DecodeError> {
-        let bytes = &self.unread.to_contiguous();
-        let read = || {
-            let mut input = Input::new(bytes);
-            let mut parts = Vec::new();
-            let mut count = 0;
-            while count < rows_min && !input.is_empty() {
-                let (block, rows) = read_part(&mut input, schema)?;
-                count += rows.len();
-                parts.push((block, rows));
-            }
-            let parts: Vec<_> = parts.iter().map(|(block, rows)| block.part(rows.clone())).collect();
-            Ok((decode::decode_parts(&parts, schema)?, input.len()))
-        };
-        let (batch, bytes_left) =
-            catch_decode_panic(NAME, bytes, || Ok(read()))?.map_err(|reason| decode_error(bytes, reason))?;
-        let expected = self.rows_left;
-        let actual = batch.num_rows() as u64;
-        if actual > expected || (bytes_left == 0 && actual < expected) {
-            return Err(DecodeError::CountMismatch { quantity: "rows remaining in the message", expected, actual });
-        }
-        *self = PackedRows { unread: bytes.slice(bytes.len() - bytes_left..).into(), rows_left: expected - actual };
-        Ok(batch)
-    }
+    Ok(slices)
 }
 
 /// The rows of a message that have not been assigned to a chunk yet.

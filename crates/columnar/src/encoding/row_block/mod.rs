@@ -36,6 +36,7 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::{DecodeError, EncodeError};
+pub(crate) use decode::{decode_ranges, flat_columns};
 
 /// The name of the encoding.
 pub const NAME: &str = "packed";

@@ -405,7 +405,7 @@ fn rejects_invalid_header() {
 }
 
 #[test]
-fn incremental_decoding_checks_row_count() {
+fn opening_a_message_checks_row_count() {
     use crate::Chunk;
     use crate::encoding::Encoding;
 
@@ -417,12 +417,10 @@ fn incremental_decoding_checks_row_count() {
         message::PackedEncoding.encode_message(&[chunk], &all.schema()).expect("the chunk can be encoded");
     for declared in [100, 99, 101, 90] {
         metas[0].rows = declared;
-        let mut rows = message::PackedRows::new(bytes.clone(), &metas);
-        for start in [0, 30, 60] {
-            assert_eq!(rows.next_batch(&all.schema(), 25).expect("the next batch decodes"), all.slice(start, 30));
+        let slices = message::open(&bytes.to_contiguous(), &metas, &all.schema());
+        assert_eq!(slices.as_ref().ok().map(Vec::len), (declared == 100).then_some(10), "{declared} rows are declared");
+        for (tenth, slice) in slices.unwrap_or_default().iter().enumerate() {
+            assert_eq!(slice.to_batch().expect("the slice decodes"), all.slice(tenth * 10, 10));
         }
-        assert!(!rows.is_empty());
-        let last = rows.next_batch(&all.schema(), 25).ok();
-        assert_eq!(last, (declared == 100).then(|| all.slice(90, 10)), "the metadata declares {declared} rows");
     }
 }
