@@ -220,12 +220,18 @@ fn ordered_column<'a>(operand: &'a Arc<dyn PhysicalExpr>, schema: &'a Schema) ->
 }
 
 /// Returns the key of a constant that is not null, if it is comparable with the keys of `operand_type`.
-fn constant_key(value: &ScalarValue, operand_type: &DataType) -> Option<i64> {
+pub(crate) fn constant_key(value: &ScalarValue, operand_type: &DataType) -> Option<i64> {
     let is_comparable = match (value.data_type(), operand_type) {
         (DataType::Timestamp(unit, _), DataType::Timestamp(operand_unit, _)) => unit == *operand_unit,
         (data_type, _) => data_type == *operand_type,
     };
-    ordered::keys(&is_comparable.then(|| value.to_array())?.ok()?)?.iter().next()?
+    match value {
+        _ if !is_comparable => None,
+        // The most common types need no array.
+        ScalarValue::Int64(key) | ScalarValue::TimestampMicrosecond(key, _) => *key,
+        ScalarValue::Float64(number) => number.map(order_key),
+        _ => ordered::keys(&value.to_array().ok()?)?.iter().next()?,
+    }
 }
 
 #[cfg(test)]

@@ -8,17 +8,18 @@
 
 use std::sync::Arc;
 
-use arrow::datatypes::Schema;
-use datafusion::common::{DFSchemaRef, ToDFSchema};
+use arrow::datatypes::{DataType, Schema};
+use datafusion::common::{DFSchemaRef, ScalarValue, ToDFSchema};
 use datafusion::execution::SessionState;
 use datafusion::execution::context::ExecutionProps;
 use datafusion::logical_expr::physical_planning_context::PhysicalPlanningContext;
 use datafusion::logical_expr::simplify::SimplifyContext;
-use datafusion::logical_expr::{Expr, Operator};
+use datafusion::logical_expr::utils::split_conjunction;
+use datafusion::logical_expr::{BinaryExpr, Expr, Operator, lit};
 use datafusion::optimizer::simplify_expressions::ExprSimplifier;
 use datafusion::physical_expr::expressions::Column;
 use datafusion::physical_expr::projection::ProjectionExpr;
-use datafusion::physical_expr::{PhysicalExpr, create_physical_expr};
+use datafusion::physical_expr::{PhysicalExpr, conjunction_opt, create_physical_expr};
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::limit::GlobalLimitExec;
 use datafusion::physical_plan::projection::ProjectionExec;
@@ -107,6 +108,10 @@ impl FastPathPlanner {
         tables: &[PinnedTable],
         state: &SessionState,
     ) -> Option<FastPathQuery> {
+        // This only saves copying the statement, which would match no template.
+        if as_query(statement)?.order_by.is_some() {
+            return None;
+        }
         let mut remainder = clone_statement(statement);
         let select = as_select_mut(&mut remainder)?;
         let condition = select.selection.take();
@@ -260,11 +265,42 @@ pub(crate) fn to_physical(
         .build();
     let simplifier = ExprSimplifier::new(context);
     let coerce = |expr| simplifier.coerce(expr, columns);
-    let typed = analysis::rewrite_expression(condition.clone(), columns, time_zone, coerce).ok()?;
-    let simplified = simplifier.simplify(in_lists::hide(typed, true).ok()?.data).and_then(in_lists::reveal);
-    let simplified = to_time_ranges(simplified.ok()?.data, columns).ok()?;
+    let properties = ExecutionProps::new();
     let planning = PhysicalPlanningContext::default();
-    create_physical_expr(&simplified, columns, &ExecutionProps::new(), &planning).ok()
+    let mut conjuncts = Vec::new();
+    // Every pass would derive the types of all operands again at each AND.
+    for conjunct in split_conjunction(condition) {
+        let mut typed = analysis::rewrite_expression(conjunct.clone(), columns, time_zone, coerce).ok()?;
+        fold_dictionary_cast(&mut typed);
+        if !compares_column_with_literal(&typed) {
+            let simplified = simplifier.simplify(in_lists::hide(typed, true).ok()?.data).and_then(in_lists::reveal);
+            typed = to_time_ranges(simplified.ok()?.data, columns).ok()?;
+        }
+        if !matches!(typed, Expr::Literal(ScalarValue::Boolean(Some(true)), _)) {
+            conjuncts.push(create_physical_expr(&typed, columns, &properties, &planning).ok()?);
+        }
+    }
+    conjunction_opt(conjuncts)
+}
+
+/// Evaluates the cast of a string that is compared with a tag. The simplifier would build a dictionary array for it.
+fn fold_dictionary_cast(expr: &mut Expr) {
+    if let Expr::BinaryExpr(BinaryExpr { right, .. }) = expr
+        && let Expr::Cast(cast) = &**right
+        && let Expr::Literal(text @ ScalarValue::Utf8(Some(_)), _) = &*cast.expr
+        && let DataType::Dictionary(keys, values) = cast.field.data_type()
+        && **values == DataType::Utf8
+    {
+        let folded = lit(ScalarValue::Dictionary(keys.clone(), Box::new(text.clone())));
+        **right = folded;
+    }
+}
+
+/// Returns whether `expr` already has the form that simplification aims for.
+fn compares_column_with_literal(expr: &Expr) -> bool {
+    let Expr::BinaryExpr(BinaryExpr { left, op, right }) = expr else { return false };
+    matches!(op, Operator::Eq | Operator::Lt | Operator::LtEq | Operator::Gt | Operator::GtEq)
+        && matches!((&**left, &**right), (Expr::Column(_), Expr::Literal(..)))
 }
 
 fn column_index(item: &ast::SelectItem, schema: &Schema) -> Option<usize> {
@@ -281,6 +317,13 @@ pub(crate) fn take_table_name(select: &mut ast::Select) -> Option<String> {
         [name] => name.as_ident().map(normalize_ident),
         _ => None,
     }
+}
+
+/// Returns the statement as a query, unless it is an `EXPLAIN`.
+pub(crate) fn as_query(statement: &Statement) -> Option<&ast::Query> {
+    let Statement::Statement(statement) = statement else { return None };
+    let ast::Statement::Query(query) = statement.as_ref() else { return None };
+    Some(query)
 }
 
 /// Returns the statement's `SELECT`, or `None` if the statement is not a single `SELECT`.

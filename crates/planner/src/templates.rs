@@ -36,7 +36,7 @@ use overlay_sql::syntax::column_scope::normalize_ident;
 use overlay_sql::walk::{any_expr, any_node};
 use parking_lot::Mutex;
 
-use crate::fast_path::{as_select_mut, filtered_leaf, reads_clock, take_table_name, to_physical};
+use crate::fast_path::{as_query, as_select_mut, filtered_leaf, reads_clock, take_table_name, to_physical};
 use crate::plan_cache::{PLANS_BYTES_MAX, PLANS_MAX, RowSelection, estimate_bytes};
 use crate::statement_time::may_vary;
 use crate::tables::query_tables::reads_stored_table;
@@ -73,7 +73,7 @@ impl SplitStatement {
     /// Returns `None` unless the statement is a `SELECT` with a WHERE clause, whose first table is one of `tables`.
     pub fn new(statement: &Statement, tables: &[PinnedTable], selection: RowSelection) -> Option<SplitStatement> {
         // A WITH query may have the name of a table.
-        if has_with_clause(statement) {
+        if as_query(statement)?.with.is_some() {
             return None;
         }
         let mut remainder = clone_statement(statement);
@@ -92,11 +92,6 @@ impl SplitStatement {
         let key = TemplateKey { remainder, table: (Arc::clone(&table.name), table.schema.clone()), selection };
         Some(SplitStatement { key, table_id, qualifier, condition })
     }
-}
-
-fn has_with_clause(statement: &Statement) -> bool {
-    let Statement::Statement(statement) = statement else { return false };
-    matches!(statement.as_ref(), ast::Statement::Query(query) if query.with.is_some())
 }
 
 struct TemplateKey {

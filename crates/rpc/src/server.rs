@@ -144,15 +144,17 @@ fn serve_routes(
 ) -> impl Future<Output = Result<(), ServeError>> + Send {
     let unix_time = Arc::clone(&access.unix_time);
     let received_writes = Arc::clone(&access.received_writes);
-    let routes = routes.into_axum_router().layer(middleware::from_fn_with_state(access, access_control::enforce));
+    let enforcement = middleware::from_fn_with_state(access, access_control::enforce);
     // hyper would take the date from the system clock, which makes the sizes of simulated messages vary between runs.
-    let routes = routes.layer(tower::util::MapResponseLayer::new(move |mut response: axum::response::Response| {
+    let dating = tower::util::MapResponseLayer::new(move |mut response: axum::response::Response| {
         let now = timestamp_s_to_datetime(unix_time().as_secs().cast_signed()).unwrap_or_default();
         if let Ok(date) = header::HeaderValue::try_from(now.format("%a, %d %b %Y %T GMT").to_string()) {
             response.headers_mut().insert(header::DATE, date);
         }
         response
-    }));
+    });
+    // Each call of `layer` boxes the routes, and every request clones those boxes.
+    let routes = routes.into_axum_router().layer((dating, enforcement));
     let serving = Server::builder()
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)

@@ -164,6 +164,9 @@ impl RewritePass {
         expr.transform_down_up(
             |expr| apply_in_sequence(expr, self.top_down, |rewrite, expr| rewrite(expr, columns)),
             |expr| {
+                if matches!(expr, Expr::Column(_)) {
+                    return Ok(Transformed::no(expr));
+                }
                 let zoned = match self.applies_time_zone {
                     true => session_time::rewrite(expr, columns, time_zone)?,
                     false => Transformed::no(expr),

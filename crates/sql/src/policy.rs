@@ -21,7 +21,7 @@ use datafusion::sql::parser::{DFParserBuilder, Statement};
 use datafusion::sql::sqlparser::ast;
 use datafusion::sql::sqlparser::dialect::GenericDialect;
 use datafusion::sql::sqlparser::keywords::Keyword;
-use datafusion::sql::sqlparser::tokenizer::Token;
+use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan};
 use overlay_core::api::request::Dialect;
 use overlay_core::pinned_table::PinnedTable;
 
@@ -101,28 +101,35 @@ pub fn parse_as(dialect: Dialect, sql: &str, tables: &[PinnedTable]) -> Result<S
     if sql.len() > SQL_BYTES_MAX {
         return Err(SqlRejection::TooLong(sql.len()));
     }
-    parse_with_stack(dialect, sql, tables, count_operators(sql)?)
+    let tokens = tokenize(sql)?;
+    let operators = count_operator_tokens(&tokens)?;
+    parse_with_stack(dialect, sql, tokens, tables, operators)
 }
 
 /// Parses the query of a built-in view. It may exceed the limit on operators, because it grows only in width.
 pub fn parse_built_in(sql: &str) -> Result<Statement, SqlRejection> {
-    parse_with_stack(Dialect::Overlay, sql, &[], SQL_OPERATORS_MAX)
+    parse_with_stack(Dialect::Overlay, sql, tokenize(sql)?, &[], SQL_OPERATORS_MAX)
 }
 
 fn parse_with_stack(
     dialect: Dialect,
     sql: &str,
+    tokens: Vec<TokenWithSpan>,
     tables: &[PinnedTable],
     operators: usize,
 ) -> Result<Statement, SqlRejection> {
     let stack = BASE_STACK_BYTES + (operators + SQL_NESTING_MAX) * STACK_BYTES_PER_OPERATOR;
-    stacker::maybe_grow(stack, stack + BASE_STACK_BYTES, || parse_checked(dialect, sql, tables))
+    stacker::maybe_grow(stack, stack + BASE_STACK_BYTES, || parse_checked(dialect, sql, tokens, tables))
 }
 
-fn parse_checked(dialect: Dialect, sql: &str, tables: &[PinnedTable]) -> Result<Statement, SqlRejection> {
-    let uses_catalog = dialect == Dialect::Postgres && postgres::uses_catalog(&tokenize(sql)?);
-    let parse = |sql: &str| -> Result<VecDeque<Statement>, SqlRejection> {
-        let mut tokens = tokenize(sql)?;
+fn parse_checked(
+    dialect: Dialect,
+    sql: &str,
+    tokens: Vec<TokenWithSpan>,
+    tables: &[PinnedTable],
+) -> Result<Statement, SqlRejection> {
+    let uses_catalog = dialect == Dialect::Postgres && postgres::uses_catalog(&tokens);
+    let parse = |sql: &str, mut tokens: Vec<TokenWithSpan>| -> Result<VecDeque<Statement>, SqlRejection> {
         if uses_catalog {
             postgres::rewrite_tokens(&mut tokens);
         }
@@ -140,11 +147,11 @@ fn parse_checked(dialect: Dialect, sql: &str, tables: &[PinnedTable]) -> Result<
             .and_then(|mut parser| parser.parse_statements())
             .map_err(|error| SqlRejection::Syntax(syntax_error_message(&error, sql)))
     };
-    let mut statements = parse(sql)?;
+    let mut statements = parse(sql, tokens)?;
     if let [Statement::Statement(statement)] = statements.make_contiguous()
         && let Some(query) = information_schema::as_query(statement)
     {
-        statements = parse(&query)?;
+        statements = parse(&query, tokenize(&query)?)?;
     }
     let count = statements.len();
     let mut statement = match (statements.pop_front(), count) {
@@ -178,10 +185,14 @@ pub fn query_of(statement: &mut Statement) -> Option<&mut ast::Statement> {
 
 /// Enforces the nesting and operator limits. Returns the number of operators.
 pub(crate) fn count_operators(sql: &str) -> Result<usize, SqlRejection> {
+    count_operator_tokens(&tokenize(sql)?)
+}
+
+fn count_operator_tokens(tokens: &[TokenWithSpan]) -> Result<usize, SqlRejection> {
     let mut operators = 0usize;
     let mut depth = 0usize;
-    for token in tokenize(sql)? {
-        match token.token {
+    for token in tokens {
+        match &token.token {
             Token::LParen | Token::LBracket | Token::LBrace => {
                 depth += 1;
                 if depth > SQL_NESTING_MAX {

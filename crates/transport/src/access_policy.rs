@@ -320,10 +320,18 @@ pub fn is_served_to_devices(method: &Method, uri: &Uri) -> bool {
 }
 
 fn matches(pattern: &str, path: &str) -> bool {
+    // Every request is compared with many patterns, and most differ from it before their placeholder.
+    for (expected, actual) in pattern.bytes().zip(path.bytes()) {
+        if expected == b'{' {
+            break;
+        }
+        if expected != actual {
+            return false;
+        }
+    }
     if let Some(prefix) = pattern.strip_suffix("{*rest}") {
         return path.starts_with(prefix);
     }
-    // Every request is compared with many patterns, and a search for one character is much cheaper than for a string.
     let Some((prefix, rest)) = pattern.split_once('{') else { return pattern == path };
     let suffix = rest.strip_prefix("name}").unwrap_or(rest);
     let name = path.strip_prefix(prefix).and_then(|tail| tail.strip_suffix(suffix));

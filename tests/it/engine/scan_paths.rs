@@ -424,6 +424,8 @@ async fn statements_that_differ_in_their_condition_share_a_plan() {
         "utc > now()",
         "utc < now() - INTERVAL '1 hour'",
         "utc < current_date",
+        "1 = 1 AND parameter = 'OZONE' AND utc >= '2020-08-11T03:00:00Z' AND 20 < aqi",
+        "parameter = 'OZONE' AND parameter = 'PM2.5'",
     ];
     let statements = [
         ("utc, aqi", "ORDER BY 1, 2", true),

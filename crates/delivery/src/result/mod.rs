@@ -245,6 +245,11 @@ impl ResultBuffer {
         }
     }
 
+    /// Returns whether the result is running, and has too few rows for its first chunk.
+    pub fn awaits_first_chunk(&self) -> bool {
+        self.phase == Phase::Running && self.chunk_ends.is_empty() && self.next_end(0) >= self.rows.end()
+    }
+
     /// Returns the number of rows appended so far.
     pub fn rows_so_far(&self) -> u64 {
         self.rows.end()

@@ -114,13 +114,18 @@ impl ScanRelay {
         let guard = cancel_token.cancel_on_drop();
         // Merge only if several sources feed a remote reader. On the reader's own node, the plan does the merging.
         let state_merge = (sources.len() > 1 && run.has_remote_reader()).then(|| run.state_merge()).flatten();
-        let messages = stream::iter(sources)
-            .map(move |source| match source {
-                BranchSource::Local(partitions) => run.scan_local(partitions),
-                BranchSource::Branch(branch) => Arc::clone(&run).forward(branch).flatten_stream().boxed(),
-                BranchSource::Rejection(failure) => single_message(*failure),
-            })
-            .flatten_unordered(Some(concurrency))
+        let has_one_source = sources.len() == 1;
+        let streams = stream::iter(sources).map(move |source| match source {
+            BranchSource::Local(partitions) => run.scan_local(partitions),
+            BranchSource::Branch(branch) => Arc::clone(&run).forward(branch).flatten_stream().boxed(),
+            BranchSource::Rejection(failure) => single_message(*failure),
+        });
+        // `flatten_unordered` wakes its own task even if every message is ready, which moves the task to another thread.
+        let merged = match has_one_source {
+            true => streams.flatten().left_stream(),
+            false => streams.flatten_unordered(Some(concurrency)).right_stream(),
+        };
+        let messages = merged
             .inspect(move |_| {
                 let _held_until_the_stream_is_dropped = &guard;
             })

@@ -102,8 +102,7 @@ impl PlanScheduling {
     /// Returns immediately if the thread holds no slice. Tokio moves its other tasks to another thread while this one
     /// is blocked, so the call also does nothing on a single-threaded runtime.
     pub fn pause(&self) {
-        let started = ACTIVE_SLICE.with_borrow(|active| active.as_ref().map(|active| active.started));
-        if !started.is_some_and(|started| self.is_slice_expired(started)) {
+        if !ACTIVE_SLICE.with_borrow(|active| active.as_ref().is_some_and(|active| self.is_slice_expired(active))) {
             return;
         }
         let Ok(runtime) = Handle::try_current() else { return };
@@ -115,8 +114,12 @@ impl PlanScheduling {
         self.begin_slice(slice, permit);
     }
 
-    fn is_slice_expired(&self, started: Moment) -> bool {
-        let elapsed = (self.work_clock)().since(started);
+    fn is_slice_expired(&self, active: &ActiveSlice) -> bool {
+        // No slice is shorter than this. Reading the CPU time, which is at most the elapsed time, takes a system call.
+        if active.slice.elapsed() <= CONTENDED_TIME_SLICE {
+            return false;
+        }
+        let elapsed = (self.work_clock)().since(active.started);
         elapsed > self.slice_duration() || elapsed > CONTENDED_TIME_SLICE && self.pool.is_other_query_next(&self.share)
     }
 
@@ -278,10 +281,11 @@ impl Stream for ScheduledStream {
     type Item = Result<RecordBatch>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        if let Some(started) = ACTIVE_SLICE.with_borrow(|active| active.as_ref().map(|active| active.started)) {
+        let expiry = ACTIVE_SLICE.with_borrow(|active| active.as_ref().map(|it| self.scheduling.is_slice_expired(it)));
+        if let Some(is_expired) = expiry {
             // The stream is now polled within a slice, so drop any request from an earlier poll outside of one.
             self.pending_slice = None;
-            if self.scheduling.is_slice_expired(started) {
+            if is_expired {
                 context.waker().wake_by_ref();
                 return Poll::Pending;
             }

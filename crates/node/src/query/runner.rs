@@ -188,6 +188,7 @@ impl QueryRunner {
         }
     }
 
+    /// Plans and executes a query. The large futures are boxed, because spawning a task copies its state several times.
     async fn produce_result(
         self: &Arc<Self>,
         id: QueryId,
@@ -212,19 +213,19 @@ impl QueryRunner {
             ResultLookup::Miss(recorder) => recorder,
             // The cached blocks are sent unchanged, so no thread switch is needed.
             ResultLookup::Hit(cached) if spec.encoding == row_block::NAME => {
-                return self.replay(id, &spec, deadline, cached).await;
+                return Box::pin(self.replay(id, &spec, deadline, cached)).await;
             }
             ResultLookup::Hit(cached) => {
                 let runner = Arc::clone(self);
                 let replay = async move { runner.replay(id, &spec, deadline, cached).await };
-                return self.run_on(&self.runtimes.for_plans(false), replay).await;
+                return self.run_on(&self.runtimes.for_plans(false), Box::pin(replay)).await;
             }
         };
         let is_sql = matches!(spec.kind, QueryKind::Sql(_));
         let plan_runtime = self.runtimes.for_plans(is_sql);
         // Plan in this task if it already runs on the plan threads. Most range queries then need no second task.
         let ready_plan = match self.runtimes.plans_in_query_task(is_sql) {
-            true => Some(self.planner.plan_when_settled(id, &spec, cancel, deadline).await?),
+            true => Some(Box::pin(self.planner.plan_when_settled(id, &spec, cancel, deadline)).await?),
             false => None,
         };
         let progress = match ready_plan {
@@ -236,7 +237,7 @@ impl QueryRunner {
                 let abort_token = CancelToken::default();
                 let _cancel_on_drop = abort_token.cancel_on_drop();
                 // Plan and execute in one task: each thread switch costs a small query 5% of its time.
-                let compute = async move {
+                let compute = Box::pin(async move {
                     let ready_plan = match ready_plan {
                         Some(ready_plan) => ready_plan,
                         None => runner.planner.plan_when_settled(id, &spec, &cancel_token, deadline).await?,
@@ -245,14 +246,14 @@ impl QueryRunner {
                         return Ok(ControlFlow::Continue((ready_plan, recorder)));
                     }
                     runner.execute(id, &spec, deadline, ready_plan, recorder, abort_token).await.map(ControlFlow::Break)
-                };
+                });
                 self.run_on(&plan_runtime, compute).await?
             }
         };
         match progress {
             ControlFlow::Break(footer) => Ok(footer),
             ControlFlow::Continue((ready_plan, recorder)) => {
-                self.execute(id, &spec, deadline, ready_plan, recorder, cancel.clone()).await
+                Box::pin(self.execute(id, &spec, deadline, ready_plan, recorder, cancel.clone())).await
             }
         }
     }

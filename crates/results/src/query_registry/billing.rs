@@ -5,7 +5,6 @@
 use std::sync::Arc;
 
 use overlay_core::api::query_id::QueryId;
-use overlay_core::api::response::QueryState;
 use overlay_core::moment::Moment;
 use overlay_scheduler::fairness::{Cost, CpuOrder, Fairness, Share};
 use overlay_scheduler::meter::Meter;
@@ -90,9 +89,9 @@ impl QueryRegistry {
     /// Charges the metered costs of all running queries. An aggregate produces no rows until it ends, and may be
     /// cancelled before then.
     pub(super) fn charge_all_metered_costs(&mut self) {
-        let running = self.queries.iter().filter(|(_, query)| query.state == QueryState::Running);
-        let running: Vec<QueryId> = running.map(|(id, _)| *id).collect();
-        running.into_iter().for_each(|id| self.charge_metered_costs(id));
+        for id in self.running_ids.clone() {
+            self.charge_metered_costs(id);
+        }
     }
 
     /// Charges results for the memory that they hold, whether or not their query is still running.

@@ -4,7 +4,7 @@
 //! query ends through [`QueryRegistry::end`], which releases its permit and records the outcome. `billing` charges
 //! queries for their costs. The registry only holds state; the tasks that run queries are in `query`.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -74,7 +74,10 @@ pub struct QueryRegistry {
     pub log: QueryLog,
     admission: Admission,
     results: ResultStore,
-    queries: BTreeMap<QueryId, Query>,
+    /// Boxed, because an insertion moves its neighbours.
+    queries: BTreeMap<QueryId, Box<Query>>,
+    /// Saves the periodic checks from visiting thousands of ended queries.
+    running_ids: BTreeSet<QueryId>,
     ended_ids: VecDeque<QueryId>,
     rejected_count: u64,
     admitted_count: u64,
@@ -119,6 +122,7 @@ impl QueryRegistry {
             admission,
             results,
             queries: BTreeMap::new(),
+            running_ids: BTreeSet::new(),
             ended_ids: VecDeque::new(),
             rejected_count: 0,
             admitted_count: 0,
@@ -168,7 +172,7 @@ impl QueryRegistry {
             may_have_written: false,
             changed: ChangeSignal::default(),
         };
-        self.queries.insert(id, query);
+        self.queries.insert(id, Box::new(query));
         Ok(())
     }
 
@@ -183,6 +187,7 @@ impl QueryRegistry {
         let id = self.admission.start_next(now)?;
         self.log.start(id, now);
         if let Some(query) = self.queries.get_mut(&id) {
+            self.running_ids.insert(id);
             query.state = QueryState::Running;
             query.started_at = Some(now);
             query.changed.notify();
@@ -276,7 +281,10 @@ impl QueryRegistry {
     /// Appends rows in memory, for example because the disk turned out to be full.
     pub fn append_in_memory(&mut self, id: QueryId, portion: Portion) -> Result<(), Failure> {
         self.results.append(id, portion).map_err(store_failure)?;
-        self.notify(id);
+        // The reader of a short result is woken only once, when the query ends.
+        if !self.results.get(id).is_ok_and(|result| result.awaits_first_chunk()) {
+            self.notify(id);
+        }
         Ok(())
     }
 
@@ -291,6 +299,7 @@ impl QueryRegistry {
     /// effect.
     pub fn end(&mut self, id: QueryId, outcome: Result<Footer, Failure>, now: Moment) {
         self.charge_metered_costs(id);
+        self.running_ids.remove(&id);
         if !self.admission.finish(id, now) {
             self.admission.withdraw(id);
         }
@@ -524,8 +533,12 @@ impl QueryRegistry {
 
     /// Returns each running query with its flow and the memory that its plan uses on this node.
     fn plan_memory(&self) -> impl Iterator<Item = (QueryId, &Flow, usize)> {
-        let running = self.queries.iter().filter(|(_, query)| query.state == QueryState::Running);
+        let running = self.running_queries();
         running.map(|(id, query)| (*id, &query.share.flow, query.meter.as_ref().map_or(0, |meter| meter.bytes_held())))
+    }
+
+    fn running_queries(&self) -> impl Iterator<Item = (&QueryId, &Query)> {
+        self.running_ids.iter().filter_map(|id| Some((id, &**self.queries.get(id)?)))
     }
 
     /// Subscribes to changes in a query's progress.
@@ -548,8 +561,7 @@ impl QueryRegistry {
             };
             self.end(id, Err(failure), now);
         }
-        let is_overdue = |query: &Query| query.state == QueryState::Running && now >= query.deadline;
-        let overdue = self.queries.iter().filter(|(_, query)| is_overdue(query));
+        let overdue = self.running_queries().filter(|(_, query)| now >= query.deadline);
         let overdue: Vec<(QueryId, Moment)> = overdue.map(|(id, query)| (*id, query.deadline)).collect();
         for (id, deadline) in overdue {
             if let Some(query) = self.queries.get(&id) {

@@ -50,6 +50,25 @@ fn work_is_billed_while_a_query_runs_and_when_it_is_cancelled() {
 }
 
 #[test]
+fn reader_is_woken_only_when_the_first_chunk_is_ready() {
+    let now = Moment::START;
+    let mut registry = registry();
+    let id = QueryId(1);
+    let column: arrow::array::ArrayRef = Arc::new(arrow::array::Int64Array::from(vec![1; 5]));
+    let rows = arrow::array::RecordBatch::try_from_iter([("n", column)]).unwrap();
+    registry.offer(id, spec(), share(id), now + Duration::from_secs(60), now).unwrap();
+    assert_eq!(registry.start_next(now), Some(id));
+    registry.open_result(id, rows.schema(), params(), now).unwrap();
+    let changes = registry.subscribe(id).unwrap();
+    // A chunk has ten rows, and only a further row shows that it is not the last.
+    for is_ready in [false, false, true] {
+        registry.append_in_memory(id, rows.clone().into()).unwrap();
+        assert_eq!(changes.has_changed().unwrap(), is_ready);
+        assert_eq!(matches!(registry.next_chunks(id, 0, None, now), ChunkLookup::Ready(_)), is_ready);
+    }
+}
+
+#[test]
 fn unresponsive_query_is_ended_after_grace_period() {
     let at = |ms| Moment::after(Duration::from_millis(ms));
     let mut registry = registry();

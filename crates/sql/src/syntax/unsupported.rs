@@ -3,6 +3,8 @@
 //! DataFusion would print the syntax tree, or name a function that the user did not write. Anything that is missing
 //! here is caught by [`crate::error`], with a less specific message.
 
+use std::sync::LazyLock;
+
 use datafusion::sql::sqlparser::ast::{
     AccessExpr, BinaryOperator, Expr, JoinOperator, OrderByKind, Query, Select, TableFactor, UnaryOperator,
 };
@@ -57,6 +59,8 @@ const UNSUPPORTED_PHRASES: [(&str, &str, &str); 28] = [
 
 /// Checks the tokens of a statement before it is parsed.
 pub fn check_tokens(tokens: &[TokenWithSpan]) -> Result<(), SqlRejection> {
+    static PHRASE_WORDS: LazyLock<Vec<Vec<&str>>> =
+        LazyLock::new(|| UNSUPPORTED_PHRASES.iter().map(|(phrase, ..)| phrase.split(' ').collect()).collect());
     let words = tokens.iter().filter_map(|token| match &token.token {
         Token::Whitespace(_) => None,
         Token::Word(word) if word.quote_style.is_none() => Some(word.value.as_str()),
@@ -67,10 +71,9 @@ pub fn check_tokens(tokens: &[TokenWithSpan]) -> Result<(), SqlRejection> {
         _ => Some(""),
     });
     let words: Vec<&str> = std::iter::once("^").chain(words).collect();
-    for (phrase, feature, alternative) in UNSUPPORTED_PHRASES {
-        let phrase: Vec<&str> = phrase.split(' ').collect();
+    for (phrase, (_, feature, alternative)) in PHRASE_WORDS.iter().zip(UNSUPPORTED_PHRASES) {
         let is_phrase = |words: &[&str]| {
-            words.iter().zip(&phrase).all(|(word, expected)| match *expected {
+            words.iter().zip(phrase).all(|(word, expected)| match *expected {
                 "_" => true,
                 "?" => word.starts_with(char::is_alphabetic),
                 _ => word.eq_ignore_ascii_case(expected),

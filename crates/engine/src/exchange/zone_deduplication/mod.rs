@@ -439,7 +439,7 @@ fn first_rows(batches: Vec<RowSlice>, mut remaining: usize) -> Vec<RowSlice> {
             break;
         }
         remaining -= rows;
-        released.push(batch.slice(0, rows));
+        released.push(if rows == batch.rows() { batch } else { batch.slice(0, rows) });
     }
     released
 }
