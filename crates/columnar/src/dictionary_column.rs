@@ -17,6 +17,7 @@ use arrow::array::{Array, ArrayRef, ArrowNativeTypeOp, NullBufferBuilder, UInt32
 use arrow::buffer::{BooleanBuffer, Buffer, NullBuffer};
 use arrow::datatypes::DataType;
 
+use crate::key_set::KeySet;
 use crate::ordered::{self, Number, with_number_type};
 use crate::zone_rows::gather::PlacedSpan;
 
@@ -186,6 +187,21 @@ impl Codes {
         }
     }
 
+    /// Returns the codes of a range of rows, with those of `high` as their upper 16 bits.
+    pub fn joined(&self, high: Option<&Codes>, rows: Range<usize>) -> Vec<i32> {
+        with_codes!(self, rows.clone(), low => match high {
+            None => low.iter().map(|low| i32::from(*low)).collect(),
+            Some(high) => with_codes!(high, rows, high => {
+                low.iter().zip(high).map(|(low, high)| i32::from(*high) << 16 | i32::from(*low)).collect()
+            }),
+        })
+    }
+
+    /// Returns for a range of rows whether `base + code * step` is in `keys`.
+    pub fn mask(&self, rows: Range<usize>, keys: &KeySet, base: i64, step: i64) -> BooleanBuffer {
+        with_codes!(self, rows, codes => keys.mask_of_codes(codes, base, step))
+    }
+
     /// Returns the number of codes and the bits of each.
     fn shape(&self) -> (usize, usize) {
         match self {
@@ -309,6 +325,17 @@ impl DictionaryColumn {
         let keys = &self.dictionary.keys;
         let start = keys.partition_point(|key| *key < low);
         start..keys.partition_point(|key| *key <= high).max(start)
+    }
+
+    /// Returns the codes of the values that are in `keys`.
+    pub fn codes_in(&self, keys: &KeySet) -> KeySet {
+        let matches = keys.mask_of_keys(&self.dictionary.keys);
+        KeySet::from_codes(&Vec::from_iter(matches.set_indices().map(|code| code as i64)))
+    }
+
+    /// Returns for a range of rows whether their code is in `codes`.
+    pub(crate) fn mask(&self, rows: Range<usize>, codes: &KeySet) -> BooleanBuffer {
+        self.codes.mask(rows, codes, 0, 1)
     }
 
     /// Counts the rows in `rows` whose code is in `code_range`.

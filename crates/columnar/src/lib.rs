@@ -4,7 +4,7 @@
 //! and the query engine can both use it.
 //!
 //! - [`zone_rows`] stores zones in memory, using run-end encoding, the sorted dictionaries of [`dictionary_column`]
-//!   and the offsets of `packed_column`. [`vectorized`] speeds up the loops over them.
+//!   and the offsets of `packed_column`. [`vectorized`] speeds up the loops over them, and [`key_set`] filters them.
 //!   [`decode_dictionaries`] maps dictionary types to string views.
 //! - [`encoding`] converts rows to bytes and back. Nodes exchange `packed` blocks (dictionary, run-end and
 //!   frame-of-reference encoded); other clients use Arrow IPC or JSON.
@@ -48,6 +48,7 @@ pub mod float_order;
 pub mod footprint;
 pub mod growing_dictionaries;
 pub mod interval_text;
+pub mod key_set;
 pub mod line_protocol;
 pub mod ordered;
 mod packed_column;

@@ -23,6 +23,8 @@ use arrow::datatypes::{DataType, Float64Type, Int32Type};
 use num_integer::Integer;
 
 use crate::dictionary_column::{Codes, Rows};
+use crate::float_order::order_key;
+use crate::key_set::KeySet;
 use crate::ordered::{self, Number, with_number_type};
 use crate::vectorized::vectorized;
 
@@ -164,6 +166,45 @@ impl PackedColumn {
         self.convert(&self.codes(rows), output);
     }
 
+    /// Like [`KeySet::mask`] for a range of rows.
+    pub fn mask(&self, rows: Range<usize>, keys: &KeySet) -> Option<BooleanBuffer> {
+        let mask = match (self.scale, keys.ranges()) {
+            (None, _) => self.mask_of_codes(rows.clone(), keys, self.base, self.step),
+            (Some(scale), Some(&[(low, high)])) => {
+                let first = self.count_float_codes(scale, |key| key < low);
+                let end = self.count_float_codes(scale, |key| key <= high);
+                self.mask_of_codes(rows.clone(), &KeySet::between(first, end - 1), 0, 1)
+            }
+            (Some(_), _) => return keys.mask(&self.slice(rows)),
+        };
+        Some(match &self.nulls {
+            Some(nulls) => &mask & &nulls.inner().slice(rows.start, rows.len()),
+            None => mask,
+        })
+    }
+
+    fn mask_of_codes(&self, rows: Range<usize>, keys: &KeySet, base: i64, step: i64) -> BooleanBuffer {
+        match self.high {
+            None => self.low.mask(rows, keys, base, step),
+            Some(_) => keys.mask_of_codes(&self.codes(rows), base, step),
+        }
+    }
+
+    /// Returns the first code whose float has a key for which `is_before` is false. Decoding rounds, so it cannot be
+    /// inverted, but it never decreases.
+    fn count_float_codes(&self, scale: f64, is_before: impl Fn(i64) -> bool) -> i64 {
+        let is_double = self.data_type == DataType::Float64;
+        let mut start = 0_i64;
+        let mut end = 1_i64 << 31;
+        while start < end {
+            let code = start.midpoint(end);
+            let value = to_float(code as i32, self.base, self.step, scale);
+            let key = order_key(if is_double { value } else { f64::from(value as f32) });
+            if is_before(key) { start = code + 1 } else { end = code }
+        }
+        start
+    }
+
     /// Returns the key of a row of strings, or `None` if it is null.
     pub fn key(&self, row: usize) -> Option<usize> {
         let code = self.low.get(row) | self.high.as_ref().map_or(0, |high| high.get(row) << 16);
@@ -172,7 +213,7 @@ impl PackedColumn {
     }
 
     fn codes(&self, rows: Range<usize>) -> Vec<i32> {
-        join(&self.low.slice(rows.clone()), self.high.as_ref().map(|high| high.slice(rows)))
+        self.low.joined(self.high.as_ref(), rows)
     }
 
     fn decode(&self, codes: &[i32], nulls: Option<NullBuffer>) -> ArrayRef {
@@ -201,7 +242,7 @@ impl PackedColumn {
                 }
                 Some(scale) => {
                     for (number, code) in pairs {
-                        let value = (f64::from(*code) * step as f64 + base as f64) / scale;
+                        let value = to_float(*code, base, step, scale);
                         let is_double = size_of::<N>() == size_of::<f64>();
                         *number =
                             N::from_bits(if is_double { value.to_bits() } else { (value as f32).to_bits().into() });
@@ -210,6 +251,11 @@ impl PackedColumn {
             },
         );
     }
+}
+
+#[inline(always)]
+fn to_float(code: i32, base: i64, step: i64, scale: f64) -> f64 {
+    (f64::from(code) * step as f64 + base as f64) / scale
 }
 
 fn join(low: &[u16], high: Option<Vec<u16>>) -> Vec<i32> {

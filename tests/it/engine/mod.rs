@@ -7,6 +7,7 @@
 //! - `scan_paths`: all scan paths return the same rows.
 //! - `segment_stage`: the wire form of scans of summaries.
 //! - `stages`: pushed-down aggregates and top-k match DataFusion.
+//! - `star_joins`: pushed-down joins on fields match DataFusion.
 
 pub mod exactly_once;
 pub mod holder_policy;
@@ -16,3 +17,4 @@ pub mod scan_paths;
 pub mod segment_stage;
 pub mod series;
 pub mod stages;
+pub mod star_joins;

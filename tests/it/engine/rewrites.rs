@@ -20,7 +20,7 @@ use crate::support::cluster::{Cluster, Setup};
 use crate::support::stored_table::StoredTable;
 
 /// Returns a node with two partitions, each with `series_rows` rows for 50 sensors in 4 regions.
-fn network(seed: u64, series_rows: usize) -> SingleNodeFixture {
+pub(super) fn network(seed: u64, series_rows: usize) -> SingleNodeFixture {
     network_in_zones(seed, series_rows, 1000)
 }
 
@@ -69,13 +69,19 @@ fn network_in_zones(seed: u64, series_rows: usize, zone_rows: usize) -> SingleNo
     SingleNodeFixture::from_table(table.store(|_| false), table.pinned())
 }
 
-const CONDITIONS: [&str; 14] = [
+const CONDITIONS: [&str; 20] = [
     "region <> 't01'",
     "sensor LIKE '%3'",
     "pm > 20.5",
     "pm BETWEEN 1 AND 3",
     "pm IS NULL",
     "level IN (1, 4)",
+    "level IN (0, 2, 5, NULL)",
+    "(id < 70 OR id BETWEEN 4000 AND 6500 OR id = 9999)",
+    "id IN (0, 3, 1998, 2001, 2500, 2502, 2504, 8000, 9999, 12000)",
+    "request IN (7, 10, 20, 30, 40, 50, 60, 70, -9000000000)",
+    "request NOT IN (7, 10, 20, 30)",
+    "status IN ('code 1', 'code 22', 'code 333', 'code 899', 'none')",
     "coalesce(level, 2) = 2",
     "NOT ok",
     "status LIKE '%7'",
@@ -156,8 +162,10 @@ async fn joins_pass_their_keys_to_the_other_leaf() {
     for (key, rows, in_plan) in [
         ("sensor", 4096, "IN (1 join keys)"),
         ("sensor", 4097, "IN (join keys, if they are few)"),
+        ("id", 256, "IN (256 join keys)"),
+        ("id", 257, "IN (bitmap of join keys)"),
         ("id", 5000, "IN (bitmap of join keys)"),
-        ("id", 0, "IN (join keys, if they are few)"),
+        ("id", 0, "IN (0 join keys)"),
     ] {
         let build = format!("SELECT {key} AS k, pm AS limit_pm FROM observations WHERE id BETWEEN 10 AND {}", rows + 9);
         let sql = format!("SELECT count(*), sum(pm) FROM ({build}) b JOIN observations ON k = {key} AND pm = limit_pm");
@@ -177,10 +185,10 @@ async fn joins_pass_their_keys_to_the_other_leaf() {
 }
 
 /// The parts of EXPLAIN ANALYZE that tell how a join below a grouping was executed.
-const PUSHED_DOWN: &str = "the scan has joined and grouped";
-const JOINED_BY_LEADER: &str = "JoinPushdownExec: not pushed down";
+pub(super) const PUSHED_DOWN: &str = "the scan has joined and grouped";
+pub(super) const JOINED_BY_LEADER: &str = "JoinPushdownExec: not pushed down";
 
-async fn analyze(node: &SingleNodeFixture, sql: &str) -> String {
+pub(super) async fn analyze(node: &SingleNodeFixture, sql: &str) -> String {
     node.query(&format!("EXPLAIN ANALYZE {sql}"), ScanPath::Any).await.unwrap().join("\n")
 }
 
@@ -413,6 +421,17 @@ async fn windows_over_alternating_values_of_fields_match_the_reference() {
 async fn bytes_scanned(node: &SingleNodeFixture, sql: &str) -> u64 {
     let (_, reports) = node.query_with_reports(sql, ScanPath::Any).await.unwrap();
     reports[0].work.iter().map(|work| work.bytes_scanned).sum()
+}
+
+/// The list is too long for DataFusion's pruning, and only the first and the last zones have its keys.
+#[tokio::test]
+async fn long_lists_skip_the_zones_between_their_keys() {
+    let node = network(7, 400);
+    let all_bytes = bytes_scanned(&node, "SELECT sum(level) FROM observations WHERE id % 2 = level").await;
+    let keys = Vec::from_iter((0..30).map(|index| (3 * index).to_string())).join(", ");
+    let sql = format!("SELECT sum(level) FROM observations WHERE id IN ({keys}, 39990)");
+    assert!(bytes_scanned(&node, &sql).await * 5 < all_bytes);
+    check_against_reference(&node, &sql, 0).await;
 }
 
 /// Every zone has the lowest and the highest level.

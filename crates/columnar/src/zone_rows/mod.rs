@@ -13,10 +13,12 @@
 //!
 //! [`mod@compact`] chooses the encodings, `share` removes what partitions have in common, [`selection`] decodes
 //! selected rows, and [`gather`] reorders the rows of many zones. [`file_column`] encodes what was read from disk.
+//! `matching` finds the rows that have certain keys.
 
 mod compact;
 pub mod file_column;
 pub mod gather;
+mod matching;
 mod selection;
 mod share;
 
@@ -33,7 +35,7 @@ use overlay_core::TableSchema;
 use crate::dictionary_column::DictionaryColumn;
 use crate::encoding::EncodeError;
 use crate::encoding::row_block::{self, RowBlock, RowsByRun};
-use crate::ordered;
+use crate::key_set::KeySet;
 use crate::packed_column::PackedColumn;
 use crate::row_slice::new_batch;
 use compact::{compact, encode_by_row};
@@ -237,7 +239,7 @@ impl ZoneRows {
         Some(if is_sparse { selection.narrow(&passed) } else { candidates & &passed })
     }
 
-    /// Returns those of the `candidates` whose [`ordered`] key in `column` is in `low..=high`, which NULL never is.
+    /// Returns those of the `candidates` whose [key](crate::ordered) in `column` is in `low..=high`, which NULL never is.
     /// Returns `None` if the column has no keys or was not loaded.
     pub fn rows_between(
         &self,
@@ -247,7 +249,7 @@ impl ZoneRows {
         candidates: &BooleanBuffer,
     ) -> Option<BooleanBuffer> {
         let Some((coded, rows)) = self.coded(column) else {
-            return self.test_rows(&[column], candidates, |values, _| ordered::values_between(&values[0], low, high));
+            return self.rows_in(column, &KeySet::between(low, high), candidates);
         };
         let mut words = vec![0; self.rows.div_ceil(64)];
         let codes = coded.codes_between(low, high);
@@ -413,6 +415,7 @@ mod tests {
 
     use super::*;
     use crate::encoding::row_block::RowBlock;
+    use crate::ordered;
 
     /// Generates one partition, sorted so that each site's rows are adjacent.
     fn sorted_partition() -> RecordBatch {

@@ -5,7 +5,7 @@
 //! statistics, even exact ones, because such a result would have no coverage. The planner removes the optimizer
 //! rule that would do so.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use arrow::array::{Int64Array, RecordBatch, TimestampSecondArray};
@@ -14,6 +14,7 @@ use arrow::datatypes::{DataType, Schema};
 use datafusion::common::stats::Precision;
 use datafusion::common::{ColumnStatistics, ScalarValue, Statistics};
 use datafusion::physical_expr::expressions::{CaseExpr, Column};
+use datafusion::physical_expr::utils::collect_columns;
 use datafusion::physical_expr::{PhysicalExpr, conjunction, split_conjunction};
 use overlay_columnar::float_order::float_from_key;
 use overlay_columnar::ordered;
@@ -142,8 +143,12 @@ pub fn groups_per_row(
     let assumed_s = if is_frequent { FREQUENT_INTERVAL_S * SAMPLE_ROWS as i64 } else { HOUR_S };
     let interval_s = sample.and_then(sample_interval_s).unwrap_or(assumed_s);
     let samples = 24 * partitions.len().min(PARTITIONS_PER_NODE);
-    let cardinalities: Vec<_> =
-        aggregate.keys.iter().map(|key| KeyCardinality::estimate(key, stats, samples, interval_s, table)).collect();
+    let mut joined_rows = BTreeMap::new();
+    let mut cardinalities = Vec::new();
+    for key in &aggregate.keys {
+        let joined = KeyCardinality::of_joined_column(key, table, &mut joined_rows);
+        cardinalities.push(joined.or_else(|| KeyCardinality::estimate(key, stats, samples, interval_s, table)));
+    }
     let (keys, extra_keys) = cardinalities.split_at(cardinalities.len() - aggregate.extra_keys);
     let ratio_with = |extra_key: &Option<KeyCardinality>| {
         let keys = keys.iter().chain([extra_key]).flatten();
@@ -209,6 +214,21 @@ struct KeyCardinality {
 }
 
 impl KeyCardinality {
+    /// Estimates the cardinality if `key` is a column of a table that is joined on a field. Several columns of one table
+    /// form no more groups than it has rows, so `joined_rows` keeps its rows per group so far, by the field's index.
+    fn of_joined_column(
+        key: &Arc<dyn PhysicalExpr>,
+        table: &TableSchema,
+        joined_rows: &mut BTreeMap<usize, f64>,
+    ) -> Option<KeyCardinality> {
+        let lookup = key.downcast_ref::<Lookup>()?;
+        let field = collect_columns(key).iter().map(Column::index).filter(|column| !table.is_tag(*column)).min()?;
+        let rows = joined_rows.entry(field).or_insert(lookup.row_count() as f64);
+        let distinct_values = (lookup.value_count_max().ok()? as f64).min(*rows).max(1.0);
+        *rows /= distinct_values;
+        Some(KeyCardinality { identifies_series: false, distinct_values })
+    }
+
     /// Estimates the cardinality among `samples` rows that are `interval_s` apart. Returns `None` if it cannot be determined.
     fn estimate(
         key: &Arc<dyn PhysicalExpr>,

@@ -3,7 +3,7 @@
 //! - A comparison with a scalar subquery moves into the leaf, because the subquery runs first.
 //! - A hash join reads its build side first, so the leaf of the other side can omit rows that have none of its keys.
 //!   This is known as sideways information passing. A short list of keys is sent to all nodes, which skip whole series
-//!   by it. Integers of a field, or many of them, form a bitmap that only the Leader's own scan uses.
+//!   by it. Many integers form a bitmap that only the Leader's own scan uses.
 //! - If the join also limits the time to a period for each key, the Leader's own scan skips the zones outside all periods.
 //!
 //! A leaf completes its predicate when it is first polled. Keys that are not known by then are ignored, so no leaf waits.
@@ -12,8 +12,7 @@ use std::collections::{BTreeSet, HashSet};
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 
-use arrow::array::{RecordBatch, RecordBatchOptions};
-use arrow::buffer::Buffer;
+use arrow::array::{Int64Array, RecordBatch, RecordBatchOptions};
 use arrow::datatypes::{DataType, Schema};
 use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNodeRecursion};
 use datafusion::common::{Result, ScalarValue, Statistics};
@@ -26,6 +25,7 @@ use datafusion::physical_plan::statistics::{ChildStats, StatisticsArgs};
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties};
 use futures::{StreamExt, TryStreamExt, stream};
+use overlay_columnar::key_set::KeySet;
 use overlay_core::stats::{Bounds, unix_seconds};
 use overlay_sql::walk::Walk;
 use parking_lot::Mutex;
@@ -33,12 +33,19 @@ use parking_lot::Mutex;
 use super::unary_operator::unary_operator;
 use crate::aggregation::encode_as_integers;
 use crate::range_predicate::RangePredicate;
-use crate::scan::key_filter::{KEY_BITS, key_filter, set_keys};
+use crate::scan::key_filter::KeyFilter;
 use crate::summary::ticks_of;
 
 /// The most rows and bytes of a build side whose keys are listed. Each key costs about a microsecond per node.
 const KEY_ROWS_MAX: usize = 4096;
 const KEY_BYTES_MAX: usize = 1 << 20;
+
+/// The most rows whose keys are listed for a field of integers. The Leader's own scan is as fast without a list.
+const FIELD_KEY_ROWS_MAX: usize = 256;
+
+/// The most rows of a build side whose integers form a bitmap. They are kept until the side ends, and are freed before
+/// the join allocates its hash table.
+const BITMAP_ROWS_MAX: usize = 1 << 22;
 
 type Plan = Arc<dyn ExecutionPlan>;
 
@@ -55,7 +62,7 @@ pub enum LateCondition {
 #[derive(Debug)]
 pub enum Keys {
     List(Vec<ScalarValue>, Option<KeyPeriods>),
-    Bitmap(Buffer),
+    Bitmap(Arc<KeySet>),
 }
 
 /// The period of time that each row of a build side can match.
@@ -115,11 +122,11 @@ impl LateCondition {
             LateCondition::Filter(condition) => with_constants_evaluated(Arc::clone(condition)).map(Some),
             LateCondition::JoinKeys(column, keys) => {
                 let column = Arc::new(column.clone());
-                let condition = |keys: &Keys| match keys {
-                    Keys::List(keys, _) => in_keys(Arc::clone(&column), keys, table),
-                    Keys::Bitmap(bits) => key_filter(Arc::clone(&column), bits.clone(), table),
-                };
-                keys.get().map(condition).transpose()
+                match keys.get() {
+                    Some(Keys::List(keys, _)) => in_keys(column, keys, table).map(Some),
+                    Some(Keys::Bitmap(keys)) => Ok(Some(Arc::new(KeyFilter { column, keys: Arc::clone(keys) }))),
+                    None => Ok(None),
+                }
             }
         }
     }
@@ -178,6 +185,7 @@ pub fn has_subquery(expr: &Arc<dyn PhysicalExpr>) -> bool {
 struct KeyCollector {
     key: Arc<dyn PhysicalExpr>,
     is_integer: bool,
+    list_rows_max: usize,
     /// Set once all partitions have ended, unless they exceed the limits.
     published: Arc<OnceLock<Keys>>,
     progress: Mutex<Progress>,
@@ -185,13 +193,13 @@ struct KeyCollector {
 
 #[derive(Debug, Default)]
 struct Progress {
-    /// `None` if a list is not wanted or would be too long.
+    /// `None` if the list would be too long.
     list: Option<HashSet<ScalarValue>>,
     list_bytes: usize,
     /// They grow only while there is a list.
     periods: Option<KeyPeriods>,
-    /// Empty until the first integer.
-    bitmap: Vec<u8>,
+    /// The keys for the bitmap.
+    integers: Vec<Int64Array>,
     rows: usize,
     ended_partitions: BTreeSet<usize>,
 }
@@ -200,14 +208,15 @@ impl KeyCollector {
     fn add(&self, rows: &RecordBatch) -> Result<()> {
         let progress = &mut *self.progress.lock();
         progress.rows += rows.num_rows();
-        progress.list.take_if(|_| progress.rows > KEY_ROWS_MAX);
+        progress.list.take_if(|_| progress.rows > self.list_rows_max);
         let has_bitmap = self.has_bitmap(progress);
         if progress.list.is_none() && !has_bitmap {
+            progress.integers.clear();
             return Ok(());
         }
         let values = self.key.evaluate(rows)?.into_array(rows.num_rows())?;
         if has_bitmap {
-            set_keys(&mut progress.bitmap, &encode_as_integers(&values)?);
+            progress.integers.push(encode_as_integers(&values)?);
         }
         for row in 0..rows.num_rows() {
             let Some(list) = &mut progress.list else { break };
@@ -222,9 +231,8 @@ impl KeyCollector {
         Ok(())
     }
 
-    /// Returns whether there is a bitmap. With more keys than half of its bits, it would exclude little.
     fn has_bitmap(&self, progress: &Progress) -> bool {
-        self.is_integer && progress.rows <= KEY_BITS / 2
+        self.is_integer && progress.rows <= BITMAP_ROWS_MAX
     }
 
     fn end(&self, partition: usize, partition_count: usize) {
@@ -233,14 +241,14 @@ impl KeyCollector {
         if progress.ended_partitions.len() < partition_count {
             return;
         }
-        let bitmap = std::mem::take(&mut progress.bitmap);
+        let integers = std::mem::take(&mut progress.integers);
         let keys = match progress.list.take().map(Vec::from_iter) {
             Some(mut keys) => {
                 // The same keys must give the same request, which the host cache may have answered before.
                 keys.sort_by(|a, b| a.partial_cmp(b).unwrap_or(std::cmp::Ordering::Equal));
                 Keys::List(keys, progress.periods.take())
             }
-            None if self.has_bitmap(&progress) && !bitmap.is_empty() => Keys::Bitmap(Buffer::from_vec(bitmap)),
+            None if self.has_bitmap(&progress) => Keys::Bitmap(Arc::new(KeySet::from_keys(&integers))),
             None => return,
         };
         self.published.get_or_init(|| keys);
@@ -270,8 +278,9 @@ impl KeysExec {
         published: Arc<OnceLock<Keys>>,
     ) -> Result<KeysExec> {
         let is_integer = key.data_type(&input.schema())?.is_integer();
-        let progress = Progress { list: (is_tag || !is_integer).then(HashSet::new), periods, ..Progress::default() };
-        Ok(KeysExec::new(input, Arc::new(KeyCollector { key, is_integer, published, progress: Mutex::new(progress) })))
+        let list_rows_max = if is_tag || !is_integer { KEY_ROWS_MAX } else { FIELD_KEY_ROWS_MAX };
+        let progress = Mutex::new(Progress { list: Some(HashSet::new()), periods, ..Progress::default() });
+        Ok(KeysExec::new(input, Arc::new(KeyCollector { key, is_integer, list_rows_max, published, progress })))
     }
 
     fn new(input: Plan, collector: Arc<KeyCollector>) -> KeysExec {

@@ -449,6 +449,12 @@ impl OverlayScanExec {
         })
     }
 
+    /// Like [`Self::rows_estimate`], but includes the pruned partitions.
+    pub fn table_rows(&self) -> Option<u64> {
+        let (_, table) = TableId::enumerate(&self.context.tables).find(|(id, _)| *id == self.spec.table_id)?;
+        table.partitions.iter().map(PinnedPartition::rows).sum()
+    }
+
     /// Returns the total row count of the partitions to read, or `None` if one has no statistics.
     pub fn rows_estimate(&self) -> Option<u64> {
         self.spec.partitions.iter().map(PinnedPartition::rows).sum()

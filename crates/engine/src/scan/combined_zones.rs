@@ -32,6 +32,9 @@ const PARTITION_ROWS_MIN: usize = 256;
 /// Joining a partition's zones reads their masks. With more bits per match, that costs more than decoding the rows.
 const MASK_ROWS_PER_MATCH_MAX: usize = 256;
 
+/// The longest ranges of matches that take longer to decode one by one than their masks take to read.
+const SCATTERED_RANGE_ROWS_MAX: usize = 4;
+
 /// The number of partitions from which longer runs make up for copying the rows.
 const INTERLEAVED_PARTITIONS_MIN: usize = 3;
 
@@ -132,13 +135,21 @@ impl CombinedZones {
     }
 }
 
+/// Returns the number of matches from which some `zones` of one partition are joined.
+fn rows_min(zones: &[SelectedRows]) -> usize {
+    // Decoding has a cost for each range of matches, and a condition on an unsorted column leaves single rows.
+    let first_range = zones[0].mask().and_then(|mask| mask.set_slices().next());
+    if first_range.is_some_and(|(start, end)| end - start <= SCATTERED_RANGE_ROWS_MAX) {
+        return PARTITION_ROWS_MIN;
+    }
+    PARTITION_ROWS_MIN.max(rows_read_by_join(zones) / MASK_ROWS_PER_MATCH_MAX)
+}
+
 impl Combination {
     fn attach_output(&mut self, jobs: &ScanJobs) -> Result<(), Error> {
         let projection = jobs.filter.projection();
         let groups = if let Some(ZoneStage::Groups(groups)) = &jobs.stage { Some(groups) } else { None };
         let partitions = self.rows.chunk_by(SelectedRows::precedes);
-        let rows_min =
-            |zones: &[SelectedRows]| PARTITION_ROWS_MIN.max(rows_read_by_join(zones) / MASK_ROWS_PER_MATCH_MAX);
         match (self.method, groups) {
             (Method::Concatenate, _) if self.count >= partitions.clone().map(rows_min).sum() => {
                 let mut results = self.results.as_mut_slice();

@@ -3,8 +3,8 @@
 //! | Condition | Evaluated |
 //! |---|---|
 //! | On run-end encoded columns, such as `site_name LIKE '%,%'` | Once per run, also for partitions that share the runs |
-//! | On one such column of integers, such as `sensor_id IN (…)` | Once per integer, if their range is small |
-//! | A range of one field, or `IS NULL` | By comparing codes or keys |
+//! | On one such column of integers, such as `sensor_id % 8 = 0` | Once per integer, if their range is small |
+//! | A range of one field, a set of integers, or `IS NULL` | On the stored codes; see [`super::key_condition`] |
 //! | Any other on one dictionary-encoded column | Once per dictionary entry that occurs |
 //! | Any other | By DataFusion, on the rows that earlier conditions have not decided |
 //!
@@ -27,6 +27,7 @@ use datafusion::logical_expr::Operator;
 use datafusion::physical_expr::expressions::{BinaryExpr, CastExpr, Column, InListExpr, IsNullExpr, LikeExpr, Literal};
 use datafusion::physical_expr::utils::collect_columns;
 use datafusion::physical_expr::{PhysicalExpr, split_conjunction};
+use overlay_columnar::key_set::KeySet;
 use overlay_columnar::ordered::{self, collect_mask};
 use overlay_columnar::zone_rows::ZoneRows;
 use overlay_core::TableSchema;
@@ -34,7 +35,7 @@ use overlay_core::table::dictionary_type;
 use overlay_sql::walk::Walk;
 use parking_lot::RwLock;
 
-use super::key_filter::is_key_filter;
+use super::key_condition::KeyCondition;
 use super::memo::Memo;
 use super::predicate::project_expr;
 use crate::aggregation::is_cheap_row_expression;
@@ -43,6 +44,9 @@ use crate::range_predicate::{RangePredicate, Term};
 
 /// The most entries per row of a dictionary that is evaluated as a whole. Other zones will need them too.
 const ENTRIES_PER_ROW_MAX: usize = 16;
+
+/// Decoding a row and evaluating a cheap condition costs at most as much as looking up this many codes.
+const CODES_PER_EVALUATION: usize = 32;
 
 /// The runs of later zones that are evaluated in advance. They cost about as much as starting another evaluation.
 const RUNS_AHEAD: usize = 512;
@@ -67,12 +71,8 @@ pub(super) enum Condition {
     /// The cheapest come first.
     All(Vec<Condition>),
     Any(Box<[Condition; 2]>),
-    /// The [`ordered`] key of a field is in `low..=high`.
-    Range {
-        column: usize,
-        low: i64,
-        high: i64,
-    },
+    /// Each of some fields has one of certain keys.
+    Keys(Vec<KeyCondition>),
     /// An [`ordered`] field is NULL.
     Null {
         column: usize,
@@ -88,6 +88,8 @@ pub(super) struct Expression {
     columns: Vec<usize>,
     schema: SchemaRef,
     is_on_tags: bool,
+    /// If present, a condition on one tag that is tested instead of `expr`.
+    tag_keys: Option<KeyCondition>,
     /// Whether this tests tags against a list, or against the table of a join.
     selects_series: bool,
     /// Whether a whole zone can be evaluated without exceeding a time slice.
@@ -112,6 +114,7 @@ impl Condition {
     /// Takes a predicate apart. Returns `None` if it is invalid for the table.
     pub fn new(predicate: &Arc<dyn PhysicalExpr>, table: &TableSchema) -> Option<Condition> {
         let mut ranges = RangePredicate::default();
+        let mut keys = Vec::new();
         let mut parts = Vec::new();
         for part in split_conjunction(predicate) {
             let is_on_tags = collect_columns(part).iter().all(|column| table.is_tag(column.index()));
@@ -122,6 +125,11 @@ impl Condition {
                 && let [Term::Number { column, low, high }] = range.terms[..]
             {
                 ranges.insert_number(column, low, high);
+            } else if let Some(condition) = KeyCondition::implied_by(part, table.arrow()) {
+                if condition.replaced.is_none() {
+                    parts.push(Condition::Other(Box::new(Expression::new(part, table, false)?)));
+                }
+                keys.push(condition);
             } else if let Some(column) = null_column.map(Column::index)
                 && ordered::is_ordered(&table.columns.get(column)?.data_type)
             {
@@ -135,13 +143,17 @@ impl Condition {
                 parts.push(Condition::Other(Box::new(Expression::new(part, table, false)?)));
             }
         }
-        parts.extend(ranges.terms.into_iter().filter_map(|term| match term {
-            Term::Number { column, low, high } => Some(Condition::Range { column, low, high }),
-            Term::Text { .. } => None,
-        }));
+        for term in ranges.terms {
+            if let Term::Number { column, low, high } = term {
+                keys.push(KeyCondition::new(column, Arc::new(KeySet::between(low, high))));
+            }
+        }
+        if !keys.is_empty() {
+            parts.push(Condition::Keys(keys));
+        }
         parts.sort_by_key(|part| match part {
             Condition::Other(expression) if expression.is_on_tags => 0,
-            Condition::Range { .. } | Condition::Null { .. } => 1,
+            Condition::Keys(_) | Condition::Null { .. } => 1,
             Condition::All(_) | Condition::Any(_) => 2,
             Condition::Other(expression) => 2 + expression.columns.len() + 2 * usize::from(!expression.is_cheap),
         });
@@ -159,11 +171,21 @@ impl Condition {
                 let first = operands[0].mask(zone, candidates.clone(), effort)?;
                 &first | &operands[1].mask(zone, &candidates & &!&first, effort)?
             }
-            Condition::Range { column, low, high } => return zone.rows_between(*column, *low, *high, &candidates),
+            Condition::Keys(conditions) => return KeyCondition::mask_of_all(conditions, zone, candidates),
             Condition::Null { column } => !&zone.rows_between(*column, i64::MIN, i64::MAX, &candidates)?,
             Condition::Other(expression) => expression.mask(zone, &candidates, effort)?,
         };
         Some(&mask & &candidates)
+    }
+
+    /// Returns conditions on keys that every matching row meets.
+    pub fn required_keys(&self) -> Vec<&KeyCondition> {
+        match self {
+            Condition::All(parts) => parts.iter().flat_map(Condition::required_keys).collect(),
+            Condition::Keys(conditions) => conditions.iter().collect(),
+            Condition::Other(expression) => expression.tag_keys.iter().collect(),
+            Condition::Any(_) | Condition::Null { .. } => Vec::new(),
+        }
     }
 
     /// Returns a range of the zone's rows outside which a list or a lookup of tags is false, or `None` if one is false for
@@ -236,9 +258,9 @@ impl Expression {
             text.is::<Column>() && pattern.is_some_and(|pattern| pattern.value().size() <= 256)
         });
         // A list of constants, such as the keys of a join, is a hash set.
-        let is_list_of_tags = expr.downcast_ref::<InListExpr>().is_some_and(|list| {
-            is_on_tags && list.expr().is::<Column>() && list.list().iter().all(|item| item.is::<Literal>())
-        });
+        let is_list = expr
+            .downcast_ref::<InListExpr>()
+            .is_some_and(|list| list.expr().is::<Column>() && list.list().iter().all(|item| item.is::<Literal>()));
         let has_lookup = expr.exists(|part| Ok(part.is::<Lookup>())).ok()?;
         let schema = Arc::new(table.arrow().project(&columns).ok()?);
         // A short list has been rewritten as comparisons.
@@ -248,14 +270,13 @@ impl Expression {
                 && schema.field(0).data_type().is_integer();
         let (expr, bounds) =
             as_computed_range(&expr, &schema).map_or((expr, None), |(expr, bounds)| (expr, Some(bounds)));
+        let tag_keys = if is_on_tags { KeyCondition::implied_by(condition, table.arrow()) } else { None };
         Some(Expression {
             bounds,
-            is_cheap: is_plain_like
-                || is_list_of_tags
-                || is_key_filter(condition)
-                || is_cheap_row_expression(condition, table.arrow()),
+            is_cheap: is_plain_like || is_list || is_cheap_row_expression(condition, table.arrow()),
             is_on_tags,
-            selects_series: is_list_of_tags || (is_on_tags && (has_lookup || is_short_list)),
+            tag_keys: tag_keys.filter(|keys| keys.replaced.is_some()),
+            selects_series: is_on_tags && (is_list || has_lookup || is_short_list),
             schema,
             expr,
             columns,
@@ -271,9 +292,13 @@ impl Expression {
         if let Some(values) = self.run_values(zone) {
             return Some(zone.mask_of(&zone.rows_of_runs(&self.run_mask(zone, values, effort)?)));
         }
+        if let Some(condition) = &self.tag_keys {
+            return condition.mask(zone, candidates);
+        }
+        let is_sparse = self.is_cheap && candidates.count_set_bits() * CODES_PER_EVALUATION <= zone.len();
         let new_states = |entries: usize| Ok::<_, ()>((0..=entries).map(|_| AtomicU8::new(UNKNOWN)).collect());
         match self.columns[..] {
-            [column] if let Some((coded, rows)) = zone.coded(column) => {
+            [column] if !is_sparse && let Some((coded, rows)) = zone.coded(column) => {
                 let states = || new_states(coded.value_count());
                 let states = self.numbers.get(coded.dictionary_buffer(), Buffer::ptr_eq, states).ok()?;
                 let entries = |codes: Int32Array| take(&coded.dictionary_with_null(), &codes, None).ok();
@@ -309,6 +334,9 @@ impl Expression {
 
     /// Returns the result for each run of the zone. `values` are those of the first column in all runs of the partition.
     fn run_mask(&self, zone: &ZoneRows, values: &ArrayRef, effort: Effort) -> Option<BooleanBuffer> {
+        if let Some(condition) = &self.tag_keys {
+            return condition.keys.mask(&zone.run_values(condition.column)?);
+        }
         if values.null_count() == 0
             && let Some((low, results)) = self.integers.get_or_init(|| self.evaluate_integers(values))
             && let Some(mask) = ordered::look_up(values.as_ref(), zone.runs(), *low, results)

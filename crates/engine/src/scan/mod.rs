@@ -6,7 +6,7 @@
 //!
 //! - `job` groups zones into jobs, and `parquet_scan` reads zones from disk. `summary_scan` reads summaries instead.
 //! - `plan_slice` lets a small scan run on the thread of the plan that reads it.
-//! - [`predicate`] filters zones, using `conditions` and `short_circuit`. `key_filter` tests the keys of a join.
+//! - [`predicate`] filters zones, using `conditions`, `key_condition` and `short_circuit`. `key_filter` has a join's keys.
 //! - `needed_zones` skips the zones outside the periods of those keys.
 //! - [`evaluation`] splits slow predicates into time slices.
 //! - [`zone_stage`] applies top-k or partial aggregation ([`zone_groups`]), and `latest_rows` omits earlier rows.
@@ -19,6 +19,7 @@ mod conditions;
 pub mod evaluation;
 pub mod group_merge;
 mod job;
+mod key_condition;
 pub(crate) mod key_filter;
 mod latest_rows;
 mod memo;

@@ -167,6 +167,12 @@ impl ScanJobs {
         if let Some(needed) = self.needed_file_zones(partition, stats, zones) {
             may_match.iter_mut().zip(needed).for_each(|(may, is_needed)| *may &= is_needed);
         }
+        for condition in self.filter.required_keys() {
+            let bounds = partition.key_bounds(condition.column).unwrap_or_default();
+            for (may, zone) in may_match.iter_mut().zip(zones) {
+                *may &= bounds.get(*zone).is_none_or(|bounds| condition.keys.may_overlap(bounds.low, bounds.high));
+            }
+        }
         if !may_match.contains(&true) {
             return (may_match, None);
         }

@@ -25,6 +25,7 @@ use overlay_sql::display::display_condition;
 use overlay_sql::error::translate;
 
 use super::conditions::{Condition, Effort, with_used_entries};
+use super::key_condition::KeyCondition;
 use super::{monotonic, short_circuit};
 use crate::message::ScanPath;
 use crate::range_predicate::RangePredicate;
@@ -141,20 +142,34 @@ impl ZoneFilter {
 
     /// Like [`ZoneFilter::may_match`] for the zones of a partition in memory, whose index decides comparisons faster.
     pub fn zones_may_match(&self, partition: &MemoryPartition) -> Vec<bool> {
+        let required_keys = self.required_keys();
         let (ranges, pruning) = self.split_pruning.get_or_init(|| {
             let schema = self.table.arrow();
             let is_range = |part: &Arc<dyn PhysicalExpr>| {
                 self.path != ScanPath::Reference && RangePredicate::from_expr(part, schema).is_some()
             };
-            let (ranges, others): (Vec<_>, Vec<_>) =
+            let (ranges, mut others): (Vec<_>, Vec<_>) =
                 self.predicate.iter().flat_map(split_conjunction).cloned().partition(is_range);
+            for replaced in required_keys.iter().filter_map(|condition| condition.replaced.as_ref()) {
+                others.retain(|part| !Arc::ptr_eq(part, replaced));
+            }
             let ranges = RangePredicate::from_expr(&conjunction(ranges), schema).unwrap_or_default();
             (ranges, conjunction_opt(others).and_then(|others| build_pruning_predicate(&others, schema)))
         });
         let Some(terms) = partition.index.resolve(ranges) else { return self.may_match(partition.zone_map.as_ref()) };
         let mut may_match = prune(pruning.as_ref(), partition.zone_map.as_ref());
         may_match.iter_mut().enumerate().for_each(|(zone, may)| *may = *may && terms.verdict(zone) != Verdict::NoRow);
+        for condition in required_keys {
+            for (may, zone) in may_match.iter_mut().zip(partition.index.bounds(condition.column).unwrap_or_default()) {
+                *may = *may && condition.keys.may_overlap(zone.low, zone.high);
+            }
+        }
         may_match
+    }
+
+    /// Returns conditions on keys that every matching row meets. There are none for a [`RangePredicate`].
+    pub(super) fn required_keys(&self) -> Vec<&KeyCondition> {
+        self.condition.as_ref().map_or_else(Vec::new, Condition::required_keys)
     }
 
     /// Returns a range of the zone's rows that includes all matches, or `None` if its tags show that there are none. Unlike

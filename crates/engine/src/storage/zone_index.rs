@@ -7,11 +7,11 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, AsArray, downcast_dictionary_array};
+use arrow::array::{Array, ArrayRef, AsArray};
 use arrow::buffer::BooleanBuffer;
-use arrow::datatypes::ArrowNativeType;
 use overlay_columnar::dictionary_column::DictionaryColumn;
-use overlay_columnar::ordered::{self, collect_mask};
+use overlay_columnar::key_set::KeySet;
+use overlay_columnar::ordered;
 use overlay_columnar::zone_rows::{ZoneColumnView, ZoneRows};
 
 use super::count_index::CountIndex;
@@ -56,6 +56,7 @@ enum ResolvedTerm {
     Keys {
         column: usize,
         keys: Vec<i64>,
+        set: KeySet,
     },
 }
 
@@ -146,7 +147,8 @@ impl ZoneIndex {
             Term::Text { column, any_of } => {
                 self.bounds(*column)?;
                 let keys = self.dictionaries.get(*column)?.as_ref()?.keys_of(any_of);
-                Some(ResolvedTerm::Keys { column: *column, keys })
+                let set = KeySet::from_codes(&keys);
+                set.is_exact().then_some(ResolvedTerm::Keys { column: *column, keys, set })
             }
         });
         let terms = terms.collect::<Option<Vec<_>>>()?;
@@ -218,7 +220,9 @@ impl ResolvedTerms {
         let mut codes = None;
         for position in undecided {
             match &self.terms[*position] {
-                ResolvedTerm::Keys { column, keys: matching } if *column == strings => keys = Some(matching.as_slice()),
+                ResolvedTerm::Keys { column, keys: matching, .. } if *column == strings => {
+                    keys = Some(matching.as_slice())
+                }
                 term @ ResolvedTerm::Number { column, .. } if *column == numbers => {
                     let ZoneColumnView::Coded(coded, _) = rows.column(numbers) else { return None };
                     codes = Some(term.codes(coded)?);
@@ -234,6 +238,9 @@ impl ResolvedTerms {
         let (spans, row_terms) = self.spans(rows, undecided)?;
         let mut mask = rows.mask_of(&spans);
         for term in row_terms {
+            if !mask.has_true() {
+                break;
+            }
             mask = match rows.coded(term.column()) {
                 Some((coded, range)) => {
                     let codes = term.codes(coded)?;
@@ -244,7 +251,7 @@ impl ResolvedTerms {
                     }
                     &mask & &BooleanBuffer::new(words.into(), 0, rows.len())
                 }
-                None => rows.test_rows(&[term.column()], &mask, |values, _| term.mask(&values[0]))?,
+                None => term.narrow(rows, &mask)?,
             };
         }
         Some(mask)
@@ -314,33 +321,17 @@ impl ResolvedTerm {
     }
 
     fn mask(&self, column: &ArrayRef) -> Option<BooleanBuffer> {
-        let values = match self {
-            ResolvedTerm::Keys { keys, .. } => key_mask(column, keys)?,
-            ResolvedTerm::Number { low, high, .. } => ordered::mask_between(column, *low, *high)?,
-        };
-        Some(match column.nulls().filter(|nulls| nulls.null_count() > 0) {
-            Some(nulls) => &values & nulls.inner(),
-            None => values,
-        })
+        match self {
+            ResolvedTerm::Keys { set, .. } => set.mask(column),
+            ResolvedTerm::Number { low, high, .. } => ordered::values_between(column, *low, *high),
+        }
     }
-}
 
-fn key_mask(column: &ArrayRef, matching: &[i64]) -> Option<BooleanBuffer> {
-    downcast_dictionary_array!(
-        column => Some(key_bits(column.keys().values(), matching)),
-        _ => None
-    )
-}
-
-fn key_bits<K: ArrowNativeType>(keys: &[K], matching: &[i64]) -> BooleanBuffer {
-    match matching {
-        [] => BooleanBuffer::new_unset(keys.len()),
-        // A key that does not fit the key type cannot occur in any row.
-        [only_key] => match K::from_usize(*only_key as usize) {
-            Some(only_key) => collect_mask(keys, |key| key == only_key),
-            None => BooleanBuffer::new_unset(keys.len()),
-        },
-        sorted_keys => collect_mask(keys, |key| sorted_keys.binary_search(&(key.as_usize() as i64)).is_ok()),
+    fn narrow(&self, rows: &ZoneRows, candidates: &BooleanBuffer) -> Option<BooleanBuffer> {
+        match self {
+            ResolvedTerm::Keys { column, set, .. } => rows.rows_in(*column, set, candidates),
+            ResolvedTerm::Number { column, low, high } => rows.rows_between(*column, *low, *high, candidates),
+        }
     }
 }
 

@@ -126,7 +126,7 @@ pub(crate) fn push_down(
     let Ok(bound_aggregate) = leaf.bind_aggregate(&aggregate) else {
         return Ok(decline_pushdown(leaf, "the aggregate is too large to push down".to_owned()));
     };
-    if let Some(reason) = too_many_groups_reason(&aggregate, &bound_aggregate, leaf) {
+    if let Some(reason) = too_many_groups_reason(&aggregate, &bound_aggregate, source) {
         return Ok(decline_pushdown(leaf, reason));
     }
     let mut states = leaf.with_stage(PartialStage::Aggregate(aggregate))?;
@@ -143,10 +143,12 @@ pub(crate) fn push_down(
 fn too_many_groups_reason(
     encoded: &PartialAggregate,
     aggregate: &BoundAggregate,
-    leaf: &OverlayScanExec,
+    source: &ScanSource<'_>,
 ) -> Option<String> {
+    let leaf = source.leaf;
     let ratio = leaf.groups_per_row(aggregate);
-    if ratio < GROUPS_PER_ROW_MAX || has_dense_key(aggregate, leaf.pinned_partitions()) {
+    // A join on a field may leave too few rows for each value of a dense key.
+    if ratio < GROUPS_PER_ROW_MAX || !source.joins_on_field && has_dense_key(aggregate, leaf.pinned_partitions()) {
         return None;
     }
     // Summaries repay smaller groups, because no row is read.

@@ -27,10 +27,10 @@ use overlay_engine::series::sorted_gap_fill::GapFillExec;
 use overlay_sql::walk::Walk;
 
 use crate::operators::aggregate_merge::AggregateMergeExec;
-use crate::pushdown::scan_source::without_string_cast;
+use crate::pushdown::scan_source::{stored_rows, without_string_cast};
 
 /// The most rows of a table without a condition that may be a list of chosen series.
-const LISTED_ROWS_MAX: u64 = 64;
+pub(super) const LISTED_ROWS_MAX: u64 = 64;
 
 type Plan = Arc<dyn ExecutionPlan>;
 
@@ -170,14 +170,6 @@ fn chooses_rows(plan: &Plan) -> bool {
         _ if plan.fetch().is_some() => true,
         Some(leaf) => leaf.is_filtered(),
         None => plan.is::<FilterExec>() || plan.children().is_empty(),
-    }
-}
-
-/// Returns the total row count of the partitions that `plan` reads, or `None` if one has no statistics.
-fn stored_rows(plan: &Plan) -> Option<u64> {
-    match plan.downcast_ref::<OverlayScanExec>() {
-        Some(leaf) => leaf.rows_estimate(),
-        None => plan.children().into_iter().map(stored_rows).sum(),
     }
 }
 

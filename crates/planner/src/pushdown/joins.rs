@@ -5,6 +5,9 @@
 //! sent or joined. This is a broadcast join. Below a top-k, the scan only filters the rows, and the Leader looks
 //! up the columns for those that it receives.
 //!
+//! The keys are tags, or one field. All joins of a star schema thus become one scan of its fact table, in whatever
+//! order they are written.
+//!
 //! It needs a side with few rows and unique keys, which is known only once the side has been read. [`JoinPushdownExec`]
 //! therefore keeps the usual plan as its input, and otherwise executes that, starting with the rows that it has read.
 //! Either way, each leaf is read at most once.
@@ -33,10 +36,10 @@ use overlay_engine::execution::unary_operator::{gathers_input, single_partition,
 use overlay_sql::walk::Walk;
 use parking_lot::Mutex;
 
-use crate::pushdown::scan_source::{ScanSource, SideRows};
+use crate::pushdown::scan_source::{FIELD_SIDE_ROWS_MAX, ScanSource, SideRows};
 use crate::pushdown::{aggregates, top_k};
 
-/// The most rows of a side that is sent to the scanning nodes. Indexing them takes each node a few milliseconds.
+/// The most rows of a side if all joins are on tags. Indexing them takes each node a few milliseconds.
 pub(super) const SIDE_ROWS_MAX: usize = 1 << 16;
 
 type Plan = Arc<dyn ExecutionPlan>;
@@ -54,7 +57,8 @@ fn with_pushdown(consumer: &Plan) -> Result<Option<Plan>> {
     if push_down(consumer, &source)?.is_none() {
         return Ok(None);
     }
-    let side = |plan: &&Plan| Arc::new(Side { plan: Arc::clone(plan), started: Mutex::default() });
+    let rows_max = if source.joins_on_field { FIELD_SIDE_ROWS_MAX } else { SIDE_ROWS_MAX };
+    let side = |plan: &&Plan| Arc::new(Side { plan: Arc::clone(plan), rows_max, started: Mutex::default() });
     let sides: Vec<Arc<Side>> = source.sides.iter().map(side).collect();
     // A sort stays above, and selects the first rows from those of all zones.
     let sort_input = consumer.downcast_ref().map(SortExec::input);
@@ -93,6 +97,7 @@ struct Pushdown {
 
 struct Side {
     plan: Plan,
+    rows_max: usize,
     /// All rows of the side, if reading them has started.
     started: Mutex<Option<BoxStream<'static, Result<RecordBatch>>>>,
 }
@@ -135,7 +140,7 @@ impl Side {
         let mut rest = input.execute(0, Arc::clone(context))?.fuse();
         let mut batches = Vec::new();
         let mut rows = 0;
-        while rows <= SIDE_ROWS_MAX
+        while rows <= self.rows_max
             && let Some(batch) = rest.try_next().await?
         {
             // The batches are copied once into one table.
@@ -143,7 +148,7 @@ impl Side {
             rows += batch.num_rows();
             batches.push(batch);
         }
-        let table = (rows <= SIDE_ROWS_MAX).then(|| concat_batches(&input.schema(), &batches)).transpose()?;
+        let table = (rows <= self.rows_max).then(|| concat_batches(&input.schema(), &batches)).transpose()?;
         let read = batches.into_iter().map(move |batch| {
             memory.shrink(2 * batch_bytes(&batch) as usize);
             Ok(batch)

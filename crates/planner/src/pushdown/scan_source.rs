@@ -18,15 +18,26 @@ use datafusion::physical_plan::statistics::{StatisticsArgs, StatisticsContext};
 use overlay_core::table::dictionary_type;
 use overlay_engine::aggregation::{has_few_nodes, is_cheap_row_expression};
 use overlay_engine::execution::leaf::OverlayScanExec;
-use overlay_engine::lookup::Lookup;
+use overlay_engine::lookup::{Lookup, is_integer_key};
 use overlay_sql::walk::Walk;
 
-/// The most operators between a grouping and its leaf. Both inputs of each join may be tried.
-const DEPTH_MAX: usize = 8;
+/// The most operators between a grouping and its leaf. A join comes with up to two projections.
+const DEPTH_MAX: usize = 24;
 
 /// The largest estimated row count of a join's small side. It is generous, because that of a grouping can be far too
 /// high.
 const SIDE_ESTIMATE_MAX: u64 = 1 << 22;
+
+/// The most rows of a side of a join on a field. With 64-bit keys, a lookup then fills most of a scan request.
+pub(super) const FIELD_SIDE_ROWS_MAX: usize = 1 << 18;
+
+/// The least ratio of the stored rows of a leaf to those of the tables of a side that is joined on a field. The side is
+/// read first, so that the keys of other joins cannot filter it.
+const FIELD_SIZE_RATIO_MIN: u64 = 8;
+
+/// The most stored rows of a side that is joined on a string field. Each zone hashes the field's dictionary, which
+/// probably has about as many entries.
+const STRING_SIDE_ROWS_MAX: u64 = 1 << 10;
 
 type Plan = Arc<dyn ExecutionPlan>;
 type Expr = Arc<dyn PhysicalExpr>;
@@ -34,7 +45,7 @@ type Expr = Arc<dyn PhysicalExpr>;
 /// Returns all rows of a join's input, or `None` if the join should stay.
 pub(crate) type SideRows<'a> = &'a dyn Fn(&Plan) -> Option<RecordBatch>;
 
-/// The rows of a leaf after any projections, filters and joins on tags.
+/// The rows of a leaf after any projections, filters and joins with small tables.
 pub(crate) struct ScanSource<'a> {
     pub leaf: &'a OverlayScanExec,
     /// The conditions that the rows must also meet, over the table's columns.
@@ -43,6 +54,8 @@ pub(crate) struct ScanSource<'a> {
     pub sides: Vec<&'a Plan>,
     /// Whether a join with an empty side drops all rows.
     pub is_empty: bool,
+    /// Whether the key of a join is not a tag, and so is looked up for each row.
+    pub joins_on_field: bool,
     /// The output columns, over the table's columns.
     columns: Vec<Expr>,
 }
@@ -57,7 +70,14 @@ impl<'a> ScanSource<'a> {
         if let Some(leaf) = plan.downcast_ref::<OverlayScanExec>().filter(|leaf| leaf.accepts_stage()) {
             let column = |index: &usize| Arc::new(Column::new(leaf.table_schema().field(*index).name(), *index)) as _;
             let columns = leaf.projection().iter().map(column).collect();
-            return Some(ScanSource { leaf, conditions: Vec::new(), sides: Vec::new(), is_empty: false, columns });
+            return Some(ScanSource {
+                leaf,
+                conditions: Vec::new(),
+                sides: Vec::new(),
+                is_empty: false,
+                joins_on_field: false,
+                columns,
+            });
         }
         if depth == DEPTH_MAX || plan.fetch().is_some() {
             return None;
@@ -107,8 +127,17 @@ impl<'a> ScanSource<'a> {
             return None;
         }
         let pairs = join.on().iter().map(|(left, right)| if is_left { (left, right) } else { (right, left) });
-        let keys: Vec<Expr> = pairs.clone().map(|(key, _)| self.tag_key(key)).collect::<Option<_>>()?;
-        let rows = side_rows(side).filter(|_| self.is_much_larger_than(side))?;
+        let rows = side_rows(side)?;
+        let table = self.leaf.table_schema();
+        let mut keys: Vec<Expr> = pairs.clone().map(|(key, _)| self.join_key(key)).collect::<Option<_>>()?;
+        let is_on_field = keys.iter().flat_map(collect_columns).any(|it| !self.leaf.table().is_tag(it.index()));
+        if is_on_field {
+            keys = vec![field_key(&keys, table, side)?];
+            self.joins_on_field = true;
+        }
+        if estimated_rows(side)? > self.side_estimate_max(side, is_on_field)? {
+            return None;
+        }
         let evaluate =
             |key: &Expr| (!is_volatile(key)).then(|| key.evaluate(&rows).ok()?.into_array(rows.num_rows()).ok())?;
         let key_columns: Vec<ArrayRef> = pairs.map(|(_, key)| evaluate(key)).collect::<Option<_>>()?;
@@ -117,7 +146,6 @@ impl<'a> ScanSource<'a> {
         let has_match = lookup(&(Arc::new(BooleanArray::from(vec![true; rows.num_rows()])) as _))?;
         if matches!(join_type, JoinType::Inner | JoinType::Left) {
             (!has_match.has_duplicates().ok()?).then_some(())?;
-            let table = self.leaf.table_schema();
             let column = |values: &ArrayRef| cast(Arc::new(lookup(values)?), table, values.data_type().clone()).ok();
             let columns: Vec<Expr> = rows.columns().iter().map(column).collect::<Option<_>>()?;
             let position = if is_left { self.columns.len() } else { 0 };
@@ -138,17 +166,66 @@ impl<'a> ScanSource<'a> {
         Some(self.project(join.projection.as_deref()))
     }
 
-    /// Returns a join key in terms of the table's columns, if all of them are tags.
-    fn tag_key(&self, key: &Expr) -> Option<Expr> {
+    /// Returns a join key in terms of the table's columns, if a scan can compute it.
+    fn join_key(&self, key: &Expr) -> Option<Expr> {
         let key = without_string_cast(self.over_table(key)?, self.leaf.table_schema());
-        let is_on_tags = collect_columns(&key).iter().all(|column| self.leaf.table().is_tag(column.index()));
-        (is_on_tags && is_cheap_row_expression(&key, self.leaf.table_schema())).then_some(key)
+        is_cheap_row_expression(&key, self.leaf.table_schema()).then_some(key)
     }
 
-    fn is_much_larger_than(&self, side: &Plan) -> bool {
-        let statistics = StatisticsContext::new().compute(side.as_ref(), &StatisticsArgs::new()).ok();
-        let side_rows = statistics.and_then(|statistics| Some(*statistics.num_rows.get_value()? as u64));
-        side_rows.zip(self.leaf.rows_estimate()).is_some_and(|(side, rows)| side <= SIDE_ESTIMATE_MAX.min(rows / 2))
+    /// Returns the largest estimated row count for which `side` is worth reading first, or `None` if it never is.
+    fn side_estimate_max(&self, side: &Plan, is_on_field: bool) -> Option<u64> {
+        let leaf_rows = self.leaf.rows_estimate()?;
+        if !is_on_field {
+            return Some(SIDE_ESTIMATE_MAX.min(leaf_rows / 2));
+        }
+        if table_rows(side)? > leaf_rows / FIELD_SIZE_RATIO_MIN {
+            return None;
+        }
+        let matching_rows = *self.leaf.estimated_statistics().num_rows.get_value()?;
+        Some(FIELD_SIDE_ROWS_MAX.min(matching_rows / 2) as u64)
+    }
+}
+
+/// Returns the only key of a join with `side`, if it can be looked up for each row. A lookup compares signed integers of
+/// any width, so a cast that widens them is removed.
+fn field_key(keys: &[Expr], table: &Schema, side: &Plan) -> Option<Expr> {
+    let [key] = keys else { return None };
+    // A scan cannot test such a key on stored codes, whereas hash joins pass their keys from table to table.
+    if key.exists(|part| Ok(part.is::<Lookup>())).ok()? {
+        return None;
+    }
+    let to = key.data_type(table).ok()?;
+    let has_few_strings = to == dictionary_type() && table_rows(side)? <= STRING_SIDE_ROWS_MAX;
+    if !has_few_strings && !is_integer_key(&to) {
+        return None;
+    }
+    if let Some(cast) = key.downcast_ref::<CastExpr>() {
+        let from = cast.expr().data_type(table).ok()?;
+        if from.is_signed_integer() && to.is_signed_integer() && from.primitive_width() <= to.primitive_width() {
+            return Some(Arc::clone(cast.expr()));
+        }
+    }
+    Some(Arc::clone(key))
+}
+
+fn estimated_rows(plan: &Plan) -> Option<u64> {
+    let statistics = StatisticsContext::new().compute(plan.as_ref(), &StatisticsArgs::new()).ok()?;
+    Some(*statistics.num_rows.get_value()? as u64)
+}
+
+/// Like [`stored_rows`], but includes the pruned partitions.
+fn table_rows(plan: &Plan) -> Option<u64> {
+    match plan.downcast_ref::<OverlayScanExec>() {
+        Some(leaf) => leaf.table_rows(),
+        None => plan.children().into_iter().map(table_rows).sum(),
+    }
+}
+
+/// Returns the total row count of the partitions that `plan` reads, or `None` if one has no statistics.
+pub(super) fn stored_rows(plan: &Plan) -> Option<u64> {
+    match plan.downcast_ref::<OverlayScanExec>() {
+        Some(leaf) => leaf.rows_estimate(),
+        None => plan.children().into_iter().map(stored_rows).sum(),
     }
 }
 
