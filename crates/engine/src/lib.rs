@@ -19,6 +19,7 @@
 //! - [`execution`] has the leaf operator, through which all plans read tables. It runs plans in fair time slices and
 //!   accounts for their memory.
 //! - [`series`] computes windows, groupings and joins one series at a time.
+//! - [`sharded_aggregate`] computes groupings by other keys that form many groups.
 //!
 //! Invariant: a leaf that ends normally has accepted every zone of every requested partition, except for the partitions
 //! that its coverage lists as pruned, not needed or missing.
@@ -55,6 +56,7 @@ pub mod range_predicate;
 pub mod scan;
 pub mod segment;
 pub mod series;
+pub mod sharded_aggregate;
 pub mod storage;
 pub mod summary;
 pub mod wire_predicate;

@@ -14,8 +14,8 @@ use datafusion::logical_expr::{
     Accumulator, AggregateUDF, AggregateUDFImpl, GroupsAccumulator, ReversedUDAF, Signature, Volatility,
 };
 
-use crate::exact_cast;
 use crate::finalized_accumulator::{FinalizedAccumulator, FinalizedGroupsAccumulator};
+use crate::{batch_totals, exact_cast};
 
 /// The SQL name of the function.
 pub const NAME: &str = "exact_sum";
@@ -80,7 +80,8 @@ impl AggregateUDFImpl for ExactSum {
     }
 
     fn accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
-        Ok(with_narrowing(args.return_type().clone(), sum_udaf().accumulator(widened_args(args))?))
+        let result_type = args.return_type().clone();
+        Ok(with_narrowing(result_type, batch_totals::sum(sum_udaf().accumulator(widened_args(args))?)))
     }
 
     fn create_sliding_accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {

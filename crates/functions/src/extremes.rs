@@ -3,6 +3,8 @@
 //! With GROUP BY, DataFusion's own functions forget all values that precede a NaN. They also start from the largest
 //! finite value, which becomes the result for a group of infinities.
 
+use std::cmp::Ordering;
+
 use arrow::array::{ArrowNativeTypeOp, ArrowPrimitiveType};
 use arrow::datatypes::{DataType, Float32Type, Float64Type};
 use datafusion::common::Result;
@@ -14,7 +16,7 @@ use datafusion::logical_expr::{
 };
 use datafusion_functions_aggregate_common::aggregate::groups_accumulator::prim_op::PrimitiveGroupsAccumulator;
 
-use crate::delegate;
+use crate::{batch_totals, delegate};
 
 /// Wraps DataFusion's `min` or `max`.
 pub fn with_total_order(function: &AggregateUDF) -> AggregateUDF {
@@ -31,7 +33,6 @@ impl AggregateUDFImpl for Extreme {
         fn signature(&self) -> &Signature;
         fn coerce_types(&self, arg_types: &[DataType]) -> Result<Vec<DataType>>;
         fn return_type(&self, arg_types: &[DataType]) -> Result<DataType>;
-        fn accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn Accumulator>>;
         fn create_sliding_accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn Accumulator>>;
         fn groups_accumulator_supported(&self, args: AccumulatorArgs) -> bool;
         fn is_descending(&self) -> Option<bool>;
@@ -45,6 +46,14 @@ impl AggregateUDFImpl for Extreme {
 
     fn set_monotonicity(&self, data_type: &DataType) -> SetMonotonicity {
         self.0.inner().set_monotonicity(data_type)
+    }
+
+    fn accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
+        if *args.return_type() != DataType::Utf8 {
+            return self.0.accumulator(args);
+        }
+        let direction = if self.name() == "max" { Ordering::Greater } else { Ordering::Less };
+        Ok(batch_totals::extreme(self.0.accumulator(args)?, direction))
     }
 
     fn create_groups_accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn GroupsAccumulator>> {

@@ -8,7 +8,8 @@
 //! - [`sliding_window`] aggregates over moving window frames, and [`last_where`] carries a value forward.
 //! - [`moments`] computes variances, correlations and regressions, and [`time_weight`] means over time.
 //! - [`percentile`] and [`ordered_sets`] compute percentiles and the mode, and [`extremes`] minima and maxima.
-//! - [`canonical`] converts equal values to one representation.
+//! - [`batch_totals`] computes sums and extremes without converting each row.
+//! - [`canonical`] converts equal values to one representation, and [`rounding`] rounds floats.
 //! - [`mod@format`] fills the placeholders of a template.
 //! - [`string_limits`] bounds the output of string functions, and [`string_reservations`] charges it to the query's
 //!   memory.
@@ -29,6 +30,7 @@
 
 #![cfg_attr(test, allow(clippy::disallowed_methods))]
 
+pub mod batch_totals;
 pub mod canonical;
 pub mod checked_arithmetic;
 pub mod checked_sum;
@@ -45,6 +47,7 @@ pub mod moments;
 pub mod opaque;
 pub mod ordered_sets;
 pub mod percentile;
+pub mod rounding;
 pub mod single_row;
 pub mod sliding_window;
 mod strict;

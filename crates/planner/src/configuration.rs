@@ -96,7 +96,8 @@ pub(crate) fn session_state(
     // replacements.
     *state.table_functions() = None;
     state.window_functions().get_or_insert_default().extend(extension.sql.window_functions.iter().cloned());
-    let mut functions = string_limits::with_size_limits(state.scalar_functions().take().unwrap_or_default());
+    let functions = string_limits::with_size_limits(state.scalar_functions().take().unwrap_or_default());
+    let mut functions: Vec<_> = functions.into_iter().map(overlay_functions::rounding::with_vectors).collect();
     // The first planner that handles an expression wins.
     let planners: Vec<Arc<dyn ExprPlanner>> = vec![
         Arc::new(MergedColumnPlanner),

@@ -332,6 +332,8 @@ async fn first_rows_of_window_partitions_match_the_reference() {
         ("row_number() OVER (ORDER BY seen, id)", "n BETWEEN 100 AND 128", true),
         ("rank() OVER (PARTITION BY upper(region) ORDER BY level NULLS FIRST)", "n < 5", true),
         ("rank() OVER (PARTITION BY request % 900 ORDER BY id DESC)", "n = 1", true),
+        // So many rows pass that some are tested again.
+        ("rank() OVER (PARTITION BY id % 4001 ORDER BY request)", "n <= 3 AND id % 9 = 0", true),
         // The selection gives up, because 40,000 partitions of 128 rows exceed its memory.
         ("rank() OVER (PARTITION BY id ORDER BY pm)", "n <= 128 AND id % 99 = 0", true),
         ("row_number() OVER (ORDER BY id)", "n <= 129", false),
@@ -359,9 +361,31 @@ async fn many_groups_match_the_reference() {
         ("status, level", "sum(pm), count(DISTINCT region)"),
     ] {
         let columns = keys.split(", ").enumerate().map(|(index, key)| format!("{key} AS k{index}")).collect::<Vec<_>>();
-        let sql = format!("SELECT {}, {aggregates} FROM observations GROUP BY {keys}", columns.join(", "));
+        // All rows match, but the planner expects too few of them to take a sample.
+        let rows = "observations WHERE length(sensor) < 9";
+        let sql = format!("SELECT {}, {aggregates} FROM {rows} GROUP BY {keys}", columns.join(", "));
         assert!(explain(&node, &sql).await.contains("stage=partial aggregate"), "{sql}");
         assert!(check_against_reference(&node, &sql, columns.len()).await > 5000, "{sql}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn sharded_groups_match_the_reference() {
+    let planner = overlay_planner::session::Planner::new(1 << 29, 3, Default::default()).unwrap();
+    let node = network_in_zones(24, 2700, 8192).with_planner(planner);
+    for (columns, keys, having) in [
+        ("id % 9001, seen::date, count(*)", "1, 2", "count(*) > 12"),
+        // With a median, these few rows are grouped in parallel.
+        ("status, ok, avg(pm), sum(pm) FILTER (WHERE level > 2), sum(level), median(pm)", "1, 2", "count(*) > 1"),
+        // The second count has more values than get a bit.
+        ("id % 9001, count(DISTINCT seen::date), count(DISTINCT request % 600), median(pm)", "1", "max(id) % 9 = 0"),
+        // Nearly all rows belong to one shard, and fill its queue.
+        ("CASE WHEN id < 9000 THEN id END, count(*), stddev(pm), median(pm)", "1", "count(*) > 1"),
+    ] {
+        let sql = format!("SELECT {columns} FROM observations GROUP BY {keys} HAVING {having}");
+        let plan = explain(&node, &sql).await;
+        assert!(plan.contains("ShardedAggregateExec"), "{sql}\n{plan}");
+        assert!(check_against_reference(&node, &sql, 2).await > 0, "{sql}");
     }
 }
 

@@ -152,14 +152,19 @@ impl ExactFloatSum {
     }
 
     /// Returns the float nearest to the mean of `count` values.
+    #[inline]
     pub fn mean(&self, count: i64) -> f64 {
-        let divisor = 10 * i128::from(count);
+        let divisor = count.unsigned_abs().saturating_mul(10);
         let exact = if self.units as u64 == 0 || divisor == 0 {
-            self.in_tenths() / divisor as f64
+            (self.units >> UNIT_BITS) as i64 as f64 / divisor as f64
         } else {
             // The units need more digits than a float has, so converting them before dividing would round twice.
-            ((self.units / divisor) as f64 + (self.units % divisor) as f64 / divisor as f64)
-                / (1_u128 << UNIT_BITS) as f64
+            let magnitude = self.units.unsigned_abs();
+            // A division by a constant compiles to multiplications.
+            let quotient = if count == 1 { magnitude / 10 } else { magnitude / u128::from(divisor) };
+            let remainder = (magnitude - quotient * u128::from(divisor)) as u64;
+            let mean = (quotient as f64 + remainder as f64 / divisor as f64) / (1_u128 << UNIT_BITS) as f64;
+            if self.units < 0 { -mean } else { mean }
         };
         exact + self.inexact / count as f64
     }

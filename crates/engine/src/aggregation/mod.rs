@@ -9,9 +9,11 @@
 //! [`PartialAggregate`] is the request that scanning nodes evaluate in [`crate::scan::zone_groups`].
 //!
 //! - [`merge`] combines the groups of all zones.
+//! - `float_sums` gives the same sums for rows that are grouped on the Leader.
 //! - [`exact_float_sum`] sums measurements so that the result does not depend on the order or number of zones.
 
 pub mod exact_float_sum;
+pub(crate) mod float_sums;
 pub mod merge;
 
 use std::sync::Arc;

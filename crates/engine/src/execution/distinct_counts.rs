@@ -5,6 +5,8 @@
 //! misses overlap. This is the group prefetching of Chen et al., "Improving Hash Join Performance through Prefetching"
 //! (2004).
 //!
+//! Some numbers, such as days, recur in most groups. The first few therefore take one bit per group instead of a slot.
+//!
 //! States contain seeded hashes, and are valid only within one process.
 
 use std::hash::BuildHasher;
@@ -28,6 +30,9 @@ const PREFETCH_VALUES: usize = 128;
 
 /// The low bits of a string's slot, which hold its offset. The others are those of its hash.
 const OFFSET_MASK: u64 = (1 << 36) - 1;
+
+/// The most numbers that get a bit in every group. The bits then take as much memory as an empty set.
+const BIT_NUMBERS_MAX: usize = 512;
 
 const LENGTH_BYTES: usize = size_of::<u32>();
 
@@ -189,10 +194,48 @@ impl Set {
     }
 }
 
+/// The groups in which each of a few numbers occurs. A number gets a bit when it first occurs, or never.
+#[derive(Default)]
+struct BitSets {
+    /// The hash of the number of each bit.
+    hashes: Vec<u64>,
+    /// The bit of the first hash with each remainder, or `u16::MAX`.
+    bits: Vec<u16>,
+    /// For every 64 bits, one word per group.
+    words: Vec<Vec<u64>>,
+}
+
+impl BitSets {
+    /// Records those of `rows` whose key has a bit, and retains the others. `groups` are below `count`.
+    fn insert(&mut self, rows: &mut Vec<usize>, keys: &[i64], groups: &[usize], count: usize) {
+        const SLOTS: usize = 16 * BIT_NUMBERS_MAX;
+        let seed = *SEED;
+        self.bits.resize(SLOTS, u16::MAX);
+        self.words.iter_mut().for_each(|words| words.resize(count, 0));
+        rows.retain(|row| {
+            let hash = Value::of_number(keys[*row], seed).hash;
+            let bit = &mut self.bits[hash as usize % SLOTS];
+            if self.hashes.len() < BIT_NUMBERS_MAX && *bit == u16::MAX {
+                *bit = self.hashes.len() as u16;
+                self.hashes.push(hash);
+                self.words.resize_with(self.hashes.len().div_ceil(64), || vec![0; count]);
+            }
+            let bit = usize::from(*bit);
+            let has_bit = self.hashes.get(bit) == Some(&hash);
+            if has_bit {
+                self.words[bit / 64][groups[*row]] |= 1 << (bit % 64);
+            }
+            !has_bit
+        });
+    }
+}
+
 /// The accumulator of `count(DISTINCT)`. Its state is one `LargeBinary` column.
 pub(super) struct DistinctCounts {
     has_strings: bool,
     groups: Vec<Set>,
+    /// The numbers that are in none of `groups`. `None` once they have been moved there.
+    bit_sets: Option<BitSets>,
     /// The total of the groups' bytes.
     bytes: usize,
 }
@@ -200,7 +243,22 @@ pub(super) struct DistinctCounts {
 impl DistinctCounts {
     /// Creates an accumulator for strings, or for a type that always has keys.
     pub(super) fn new(value_type: &DataType) -> DistinctCounts {
-        DistinctCounts { has_strings: is_string(value_type), groups: Vec::new(), bytes: 0 }
+        let bit_sets = Some(BitSets::default());
+        DistinctCounts { has_strings: is_string(value_type), groups: Vec::new(), bit_sets, bytes: 0 }
+    }
+
+    fn move_bits_to_sets(&mut self) {
+        let BitSets { hashes, words, .. } = self.bit_sets.take().unwrap_or_default();
+        for (hashes, words) in hashes.chunks(64).zip(words) {
+            for (set, mut word) in self.groups.iter_mut().zip(words) {
+                let bytes = set.bytes();
+                while word != 0 {
+                    set.insert_number(hashes[word.trailing_zeros() as usize]);
+                    word &= word - 1;
+                }
+                self.bytes += set.bytes() - bytes;
+            }
+        }
     }
 
     /// Inserts each value into the set of its group.
@@ -239,6 +297,7 @@ impl DistinctCounts {
     }
 
     fn take(&mut self, emit_to: EmitTo) -> Vec<Set> {
+        self.move_bits_to_sets();
         let groups = emit_to.take_needed(&mut self.groups);
         self.bytes -= groups.iter().map(Set::bytes).sum::<usize>();
         groups
@@ -279,13 +338,21 @@ impl GroupsAccumulator for DistinctCounts {
             self.insert_all(rows.map(|row| (group_indices[row], Value::of_string(strings.value(row).as_bytes(), seed))))
         } else {
             let keys = encode_as_integers(values[0].as_ref())?;
-            let rows = selected_rows(&keys, filter).into_iter();
+            let mut rows = selected_rows(&keys, filter);
+            if let Some(bit_sets) = &mut self.bit_sets {
+                bit_sets.insert(&mut rows, keys.values(), group_indices, total_num_groups);
+                if bit_sets.hashes.len() == BIT_NUMBERS_MAX && rows.len() > keys.len() / 2 {
+                    self.move_bits_to_sets();
+                }
+            }
+            let rows = rows.into_iter();
             self.insert_all(rows.map(|row| (group_indices[row], Value::of_number(keys.value(row), seed))))
         }
     }
 
     fn merge_batch(&mut self, values: &[ArrayRef], group_indices: &[usize], total_num_groups: usize) -> Result<()> {
         self.groups.resize_with(total_num_groups, Set::default);
+        self.move_bits_to_sets();
         let states = values[0].as_binary::<i64>();
         if self.has_strings {
             let seed = *SEED;
@@ -308,8 +375,12 @@ impl GroupsAccumulator for DistinctCounts {
     }
 
     fn evaluate(&mut self, emit_to: EmitTo) -> Result<ArrayRef> {
-        let groups = self.take(emit_to);
-        Ok(Arc::new(Int64Array::from_iter_values(groups.iter().map(|set| set.len() as i64))))
+        let bit_sets = if matches!(emit_to, EmitTo::All) { self.bit_sets.take() } else { None };
+        let mut counts: Vec<i64> = self.take(emit_to).iter().map(|set| set.len() as i64).collect();
+        for words in bit_sets.unwrap_or_default().words {
+            counts.iter_mut().zip(words).for_each(|(count, word)| *count += i64::from(word.count_ones()));
+        }
+        Ok(Arc::new(Int64Array::from(counts)))
     }
 
     fn state(&mut self, emit_to: EmitTo) -> Result<Vec<ArrayRef>> {
@@ -344,7 +415,8 @@ impl GroupsAccumulator for DistinctCounts {
     }
 
     fn size(&self) -> usize {
-        self.groups.capacity() * size_of::<Set>() + self.bytes
+        let words: usize = self.bit_sets.iter().flat_map(|sets| &sets.words).map(Vec::capacity).sum();
+        self.groups.capacity() * size_of::<Set>() + words * size_of::<u64>() + self.bytes
     }
 }
 

@@ -11,15 +11,19 @@
 //! - [`unary_operator`] has the methods that operators with one input share, and [`aggregate_stages`] inspects
 //!   aggregates.
 //! - [`packed_sort`] sorts many rows, and [`value_sets`] computes their percentiles and distinct counts.
+//! - [`ranked_rows`] finds the first rows of the partitions of a window.
+//! - [`hash_join`] joins many rows without repartitioning them.
 
 pub mod aggregate_stages;
 mod distinct_counts;
 pub mod estimate;
+pub mod hash_join;
 pub mod late_conditions;
 pub mod leaf;
 pub mod memory_grant;
 pub mod metered_memory;
 pub mod packed_sort;
+pub mod ranked_rows;
 pub mod result_reservations;
 pub mod scheduled_plan;
 pub mod unary_operator;

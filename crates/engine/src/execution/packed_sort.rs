@@ -108,7 +108,7 @@ fn is_eligible(sort: &SortExec) -> bool {
 }
 
 /// Returns whether `plan` belongs to a query against which tests compare the fast paths.
-fn is_reference(plan: &Plan) -> bool {
+pub(super) fn is_reference(plan: &Plan) -> bool {
     plan.downcast_ref().is_some_and(OverlayScanExec::is_reference) || plan.children().into_iter().any(is_reference)
 }
 

@@ -6,10 +6,9 @@ use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, Float64Array, RecordBatch, UInt32Array};
-use arrow::buffer::NullBuffer;
+use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, RecordBatch, UInt32Array};
 use arrow::compute::{filter, take};
-use arrow::datatypes::{DataType, Float64Type, SchemaRef};
+use arrow::datatypes::{Float64Type, SchemaRef};
 use datafusion::common::{Result, ScalarValue};
 use datafusion::execution::memory_pool::MemoryReservation;
 use datafusion::logical_expr::{EmitTo, GroupsAccumulator};
@@ -23,7 +22,7 @@ use overlay_core::lengths::to_u32;
 use super::buffer::{Pass, SeriesRows};
 use super::reduce::Reducer;
 use super::{Batches, SeriesOperation, flatten};
-use crate::aggregation::exact_float_sum::{ExactFloatSum, all_parts, all_tenths};
+use crate::aggregation::float_sums::FloatSums;
 use crate::batches::{schema_of, split_into_batches};
 
 /// A grouping by the keys of a series and any further expressions.
@@ -158,8 +157,12 @@ impl SeriesAggregate {
         let keys = keys.iter().map(|key| take(key, &first_rows, None)).collect::<Result<_, _>>()?;
         let aggregate = |call: &AggregateCall| {
             let (operands, mask) = call.evaluate(&unit.batch)?;
-            if let Some(sums) = exact_sums(&call.function, &operands, mask.as_ref(), &of_rows, count) {
-                return Ok(sums);
+            if let Some(mut sums) = FloatSums::new(&call.function)
+                && let [operand] = operands.as_slice()
+                && let Some(values) = operand.as_primitive_opt::<Float64Type>()
+            {
+                sums.add(values, &of_rows, mask.as_ref(), count);
+                return Ok(sums.finish());
             }
             let function = Arc::clone(&call.function);
             let mut accumulator: Box<dyn GroupsAccumulator> = match function.groups_accumulator_supported() {
@@ -195,9 +198,15 @@ impl AggregateCall {
     /// Returns the operands and the filter's result for each row.
     fn evaluate(&self, rows: &RecordBatch) -> Result<(Vec<ArrayRef>, Option<BooleanArray>)> {
         let evaluate = |expr: &Arc<dyn PhysicalExpr>| expr.evaluate(rows)?.into_array(rows.num_rows());
-        let mask = self.filter.as_ref().map(evaluate).transpose()?;
-        let mask = mask.map(|mask| datafusion::common::cast::as_boolean_array(&mask).cloned()).transpose()?;
+        let mask = self.mask(rows)?;
         Ok((self.operands.iter().map(evaluate).collect::<Result<_>>()?, mask))
+    }
+
+    /// Returns the filter's result for each row.
+    pub(crate) fn mask(&self, rows: &RecordBatch) -> Result<Option<BooleanArray>> {
+        let Some(filter) = &self.filter else { return Ok(None) };
+        let mask = filter.evaluate(rows)?.into_array(rows.num_rows())?;
+        Ok(Some(datafusion::common::cast::as_boolean_array(&mask)?.clone()))
     }
 }
 
@@ -258,51 +267,4 @@ impl Groups {
         }
         Ok(groups)
     }
-}
-
-/// Computes a sum or mean of floats exactly as the scanning nodes do, so that a result does not depend on whether it
-/// was pushed down. Returns `None` for other functions.
-fn exact_sums(
-    function: &AggregateFunctionExpr,
-    operands: &[ArrayRef],
-    mask: Option<&BooleanArray>,
-    groups: &[usize],
-    count: usize,
-) -> Option<ArrayRef> {
-    let name = function.fun().name();
-    let is_float = *function.field().data_type() == DataType::Float64;
-    let [operand] = operands else { return None };
-    let values = operand.as_primitive_opt::<Float64Type>()?;
-    if !matches!(name, "sum" | "avg") || !is_float || function.is_distinct() {
-        return None;
-    }
-    let passed = mask.and_then(|mask| NullBuffer::union(mask.nulls(), Some(&NullBuffer::new(mask.values().clone()))));
-    let mut counts = vec![0_i64; count];
-    let mut floats = values.values().to_vec();
-    groups.iter().for_each(|group| counts[*group] += 1);
-    if let Some(included) = NullBuffer::union(values.nulls(), passed.as_ref()) {
-        for row in (!included.inner()).set_indices() {
-            floats[row] = 0.0;
-            counts[groups[row]] -= 1;
-        }
-    }
-    let divisors = counts.iter().map(|count| if name == "avg" { *count.max(&1) } else { 1 });
-    let results: Vec<f64> = match all_tenths(&floats) {
-        Some(tenths) if floats.len() < 1 << 29 => {
-            let mut sums = vec![0_i64; count];
-            tenths.zip(groups).for_each(|(tenths, group)| sums[*group] += tenths);
-            sums.into_iter().zip(divisors).map(|(sum, divisor)| sum as f64 / (10 * divisor) as f64).collect()
-        }
-        _ => {
-            let mut sums = vec![ExactFloatSum::default(); count];
-            let (units, inexact) = all_parts(&floats);
-            for (row, (units, group)) in units.into_iter().zip(groups).enumerate() {
-                sums[*group]
-                    .add(ExactFloatSum { units, inexact: inexact.as_ref().map_or(0.0, |inexact| inexact[row]) });
-            }
-            sums.into_iter().zip(divisors).map(|(sum, divisor)| sum.mean(divisor)).collect()
-        }
-    };
-    let has_values = NullBuffer::new(ordered::collect_mask(&counts, |count| count > 0));
-    Some(Arc::new(Float64Array::new(results.into(), Some(has_values).filter(|nulls| nulls.null_count() > 0))))
 }

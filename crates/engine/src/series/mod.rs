@@ -49,6 +49,7 @@ use futures::{FutureExt, TryFutureExt, TryStreamExt, stream};
 use parking_lot::Mutex;
 
 use crate::batches::BATCH_ROWS;
+pub use aggregate::AggregateCall;
 use buffer::{Pass, SeriesBuffer, SeriesInput};
 
 const NAME: &str = "SeriesExec";

@@ -273,7 +273,8 @@ impl Source {
 
     /// Returns whether the rows come from leaves, and are so few that any key leaves series of a manageable length.
     fn has_few_rows(&self) -> bool {
-        scanned_rows(&self.child).is_some_and(|rows| rows <= FEW_ROWS_MAX)
+        // That operator leaves only the first rows of each series, and their ties.
+        self.child.name() == "TopKFilterExec" || scanned_rows(&self.child).is_some_and(|rows| rows <= FEW_ROWS_MAX)
     }
 
     /// Returns whether the keys are likely to divide the rows into many series. A series is held in memory and computed

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use datafusion::common::Result;
 use datafusion::physical_plan::ExecutionPlan;
 use overlay_engine::execution::leaf::OverlayScanExec;
-use overlay_engine::execution::{packed_sort, value_sets};
+use overlay_engine::execution::{hash_join, packed_sort, value_sets};
 use overlay_sql::limits::allow_list::PhysicalRule;
 
 use crate::exchange_strategy::{ExchangeStrategy, physical_rule};
-use crate::operators::shared_scan;
-use crate::pushdown::{aggregates, conditions, joins, top_k, top_k_filter};
+use crate::operators::{shared_scan, total_arguments};
+use crate::pushdown::{aggregates, conditions, joins, many_groups, top_k, top_k_filter};
 use crate::string_views;
 
 /// Scanning nodes compute partial aggregates and top-k rows, intermediate nodes merge them, and the Leader executes the
@@ -31,7 +31,9 @@ impl ExchangeStrategy for TreeExchange {
         let single_node_rules = single_node_rules.into_iter().flat_map(|rule| match rule.name() {
             "join_selection" => vec![
                 rule,
+                physical_rule("shared_build_sides", hash_join::share_build_sides),
                 physical_rule("join_keys", |plan, _| conditions::push_join_keys(plan)),
+                physical_rule("many_groups", |plan, _| many_groups::optimize(plan)),
                 physical_rule("view_keys", |plan, _| string_views::with_view_keys(plan)),
             ],
             "by_series" => vec![rule, physical_rule("value_sets", value_sets::optimize)],
@@ -39,6 +41,8 @@ impl ExchangeStrategy for TreeExchange {
                 rule,
                 physical_rule("shared_scans", |plan, _| shared_scan::optimize(plan)),
                 physical_rule("packed_sorts", |plan, _| packed_sort::optimize(plan)),
+                physical_rule("shared_hash_joins", hash_join::optimize),
+                physical_rule("total_arguments", |plan, _| total_arguments::optimize(plan)),
             ],
             _ => vec![rule],
         });

@@ -11,6 +11,7 @@
 use std::sync::Arc;
 
 use arrow::datatypes::{DataType, Schema};
+use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNodeRecursion};
 use datafusion::common::{Result, ScalarValue};
 use datafusion::logical_expr::{AggregateUDF, Operator};
@@ -19,6 +20,7 @@ use datafusion::physical_expr::expressions::{BinaryExpr, CaseExpr, CastExpr, Col
 use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr, conjunction, conjunction_opt};
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::aggregates::AggregateExec;
+use datafusion::physical_plan::execution_plan::replace_children_if_necessary;
 use overlay_columnar::ordered;
 use overlay_engine::aggregation::merge::{ExtraKeyAggregate, FinalAggregate, ResultColumn};
 use overlay_engine::aggregation::{
@@ -28,7 +30,7 @@ use overlay_engine::execution::aggregate_stages::first_stage;
 use overlay_engine::execution::estimate::has_dense_key;
 use overlay_engine::execution::late_conditions::LateCondition;
 use overlay_engine::execution::leaf::{OverlayScanExec, reads_many_rows};
-use overlay_engine::execution::value_sets::counted_grouping;
+use overlay_engine::execution::value_sets::{self, counted_grouping};
 use overlay_engine::message::PartialStage;
 use overlay_functions::checked_sum::{self, SUMMED_TYPE};
 use overlay_functions::moments::Formula;
@@ -36,6 +38,7 @@ use overlay_sql::walk::Walk;
 
 use crate::operators::aggregate_merge::AggregateMergeExec;
 use crate::operators::row_count::RowCountExec;
+use crate::pushdown::many_groups::{SCATTERED_GROUPS_MIN, SHARDED_GROUPS_MIN, sample_groups_of_fields};
 use crate::pushdown::scan_source::{ScanSource, without_string_cast};
 
 /// The maximum expected size of a leaf's states, equal to one message. It applies only if there are nearly as many
@@ -59,6 +62,9 @@ pub fn optimize(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> 
             leaf.set_no_pushdown_reason("nearly all of the counted values in a zone differ".to_owned());
             return Ok(Transformed::new(plan, false, TreeNodeRecursion::Jump));
         }
+        if let Some(planned) = plan_by_sample(&plan)? {
+            return Ok(Transformed::new(planned, true, TreeNodeRecursion::Jump));
+        }
         let replacement = match first_stage(&plan).filter(|stage| is_row_count(stage)) {
             Some(stage) => Some(Arc::new(RowCountExec::with_schema(Arc::clone(stage.input()), plan.schema())) as _),
             None => try_push_down(&plan)?,
@@ -66,6 +72,36 @@ pub fn optimize(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> 
         Ok(replacement.map_or(Transformed::no(plan), Transformed::yes))
     };
     plan.transform_down(replace).data()
+}
+
+/// Returns the final form of `plan` if it is a grouping that a sample advises against pushing down, or a distinct count.
+/// The two groupings of such a count are planned together, because only the outer keys can divide it into shards.
+fn plan_by_sample(plan: &Arc<dyn ExecutionPlan>) -> Result<Option<Arc<dyn ExecutionPlan>>> {
+    let Some(outer) = first_stage(plan) else { return Ok(None) };
+    let counted = counted_grouping(plan);
+    let sample = sample_groups_of_fields(counted.unwrap_or(outer), outer.group_expr().expr().len());
+    if let Some((leaf, SCATTERED_GROUPS_MIN..)) = sample {
+        leaf.set_no_pushdown_reason("nearly all of the keys in a zone differ".to_owned());
+    } else if counted.is_none() {
+        return Ok(None);
+    } else if let Some(values) = try_push_down(outer.input())? {
+        return with_rows(plan, outer.input(), values).map(Some);
+    } else if sample.is_none_or(|(_, groups)| groups < SHARDED_GROUPS_MIN) {
+        return Ok(None);
+    }
+    // Otherwise, counted tags would be grouped one series at a time.
+    value_sets::optimize(Arc::clone(plan), &ConfigOptions::default()).map(Some)
+}
+
+/// Replaces the input `old` below the stages of an aggregate.
+fn with_rows(
+    stage: &Arc<dyn ExecutionPlan>,
+    old: &Arc<dyn ExecutionPlan>,
+    new: Arc<dyn ExecutionPlan>,
+) -> Result<Arc<dyn ExecutionPlan>> {
+    let input = stage.children()[0];
+    let input = if Arc::ptr_eq(input, old) { new } else { with_rows(input, old, new)? };
+    replace_children_if_necessary(Arc::clone(stage), vec![input])
 }
 
 /// Returns the leaf if `plan` counts the distinct values of a column that has very many. Its states would be as large

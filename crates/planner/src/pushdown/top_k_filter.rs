@@ -5,14 +5,15 @@
 //! numbers the few that remain. Every row that qualifies remains together with all rows before it, so its number is
 //! unchanged, and every other row still has three before it.
 //!
+//! The first rows of a partition always pass, so the rows that have passed are tested again at the end of the input.
+//!
 //! A sort with a limit is a window with one partition. DataFusion's own top-k rebuilds its heap for every batch that
 //! changes it, so the remaining rows are collected into full batches.
 
 use std::fmt;
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, BooleanArray, RecordBatch};
-use arrow::buffer::BooleanBuffer;
+use arrow::array::{ArrayRef, BooleanArray, RecordBatch};
 use arrow::compute::{BatchCoalescer, filter_record_batch};
 use arrow::datatypes::DataType;
 use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNodeRecursion};
@@ -34,9 +35,9 @@ use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, Pla
 use futures::{StreamExt, TryStreamExt, stream};
 use overlay_columnar::ordered;
 use overlay_core::table::dictionary_type;
-use overlay_engine::aggregation::encode_as_integers;
 use overlay_engine::aggregation::merge::GroupMerger;
 use overlay_engine::batches::schema_of;
+use overlay_engine::execution::ranked_rows::RankedRows;
 use overlay_engine::execution::unary_operator::unary_operator;
 use overlay_engine::execution::window_memory::window_functions;
 use overlay_sql::walk::Walk;
@@ -49,6 +50,12 @@ const COUNT_MAX: usize = 128;
 
 /// The most memory of one stream. With more partitions than fit in it, further rows pass unfiltered.
 const MEMORY_BYTES_MAX: usize = 64 << 20;
+
+/// The most memory of the rows that one stream keeps for their second test. Further rows are tested only once.
+const DEFERRED_BYTES_MAX: usize = 32 << 20;
+
+/// The number of partitions from which their first rows are worth a second test.
+const MANY_PARTITIONS: usize = 1024;
 
 type Plan = Arc<dyn ExecutionPlan>;
 type Expr = Arc<dyn PhysicalExpr>;
@@ -176,16 +183,37 @@ impl ExecutionPlan for TopKFilterExec {
             memory: MemoryConsumer::new(self.name()).register(context.memory_pool()),
         });
         let mut retained = BatchCoalescer::new(self.schema(), context.session_config().batch_size().max(1));
+        let mut deferred: Vec<RecordBatch> = Vec::new();
+        let deferred_memory = MemoryConsumer::new(self.name()).register(context.memory_pool());
         let input = self.input.execute(partition, context)?.map_ok(Some).chain(stream::iter([Ok(None)]));
         let batches = input.map(move |rows| -> Result<_> {
-            match rows? {
-                Some(rows) => {
-                    selection.take_if(|selection| !selection.reserve(rows.num_rows()));
-                    retained.push_batch(selection.as_mut().map_or_else(|| Ok(rows.clone()), |it| it.filter(&rows))?)?;
+            let mut output: Vec<Result<RecordBatch>> = Vec::new();
+            let Some(rows) = rows? else {
+                for rows in std::mem::take(&mut deferred) {
+                    retained.push_batch(match &mut selection {
+                        Some(selection) => selection.filter(&rows, false)?,
+                        None => rows,
+                    })?;
                 }
-                None => retained.finish_buffered_batch()?,
+                retained.finish_buffered_batch()?;
+                output.extend(std::iter::from_fn(|| retained.next_completed_batch().map(Ok)));
+                return Ok(stream::iter(output));
+            };
+            selection.take_if(|selection| !selection.reserve(rows.num_rows()));
+            retained.push_batch(match &mut selection {
+                Some(selection) => selection.filter(&rows, true)?,
+                None => rows,
+            })?;
+            while let Some(rows) = retained.next_completed_batch() {
+                let bytes = deferred_memory.size() + rows.get_array_memory_size();
+                let has_partitions = selection.as_ref().is_some_and(|it| it.partitions.len() >= MANY_PARTITIONS);
+                if has_partitions && bytes <= DEFERRED_BYTES_MAX && deferred_memory.try_resize(bytes).is_ok() {
+                    deferred.push(rows);
+                } else {
+                    output.push(Ok(rows));
+                }
             }
-            Ok(stream::iter(Vec::from_iter(std::iter::from_fn(|| retained.next_completed_batch().map(Ok)))))
+            Ok(stream::iter(output))
         });
         Ok(Box::pin(RecordBatchStreamAdapter::new(self.schema(), batches.try_flatten())))
     }
@@ -210,7 +238,8 @@ impl Selection {
         bytes <= MEMORY_BYTES_MAX && self.memory.try_resize(bytes).is_ok()
     }
 
-    fn filter(&mut self, rows: &RecordBatch) -> Result<RecordBatch> {
+    /// Returns the rows that may be among the first. Rows must be passed only once as new.
+    fn filter(&mut self, rows: &RecordBatch, are_new: bool) -> Result<RecordBatch> {
         let TopK { keys, order, count } = &self.top_k;
         let evaluate = |expr: &Expr| expr.evaluate(rows)?.into_array(rows.num_rows());
         let keys =
@@ -218,31 +247,11 @@ impl Selection {
         let partitions = self.partitions.group_ids(&keys, rows.num_rows())?;
         self.best.resize(self.partitions.len() * count, i64::MAX);
 
-        let values = encode_as_integers(&evaluate(&order.expr)?)?;
-        let flip = if order.options.descending { -1 } else { 0 };
-        let mut ranks: Vec<i64> = values.values().iter().map(|key| key ^ flip).collect();
-        if let Some(nulls) = values.nulls() {
-            let null_rank = if order.options.nulls_first { i64::MIN } else { i64::MAX };
-            (!nulls.inner()).set_indices().for_each(|row| ranks[row] = null_rank);
+        let ranked = RankedRows::new(&evaluate(&order.expr)?, order.options, partitions)?;
+        if are_new {
+            ranked.insert_into(&mut self.best, *count);
         }
-        let insert = |(rank, partition): (&i64, &u32)| {
-            let best = &mut self.best[*partition as usize * count..][..*count];
-            if *rank < best[0] {
-                let position = best.partition_point(|other| other > rank) - 1;
-                best.copy_within(1..=position, 0);
-                best[position] = *rank;
-            }
-        };
-        // Times ascend, so this order finds the best rows first.
-        let pairs = ranks.iter().zip(&partitions);
-        if order.options.descending {
-            pairs.rev().for_each(insert)
-        } else {
-            pairs.for_each(insert)
-        }
-
-        let is_retained = |row: usize| ranks[row] <= self.best[partitions[row] as usize * count];
-        let retained = BooleanBuffer::collect_bool(rows.num_rows(), is_retained);
+        let retained = ranked.are_among(&self.best, *count);
         Ok(filter_record_batch(rows, &BooleanArray::new(retained, None))?)
     }
 }

@@ -93,7 +93,7 @@ pub(crate) fn has_lookup_tables(plan: &LogicalPlan) -> bool {
 }
 
 /// Returns the row count of the table that `scan` reads, or `None` unless it is a stored table with statistics.
-fn stored_rows(scan: &TableScan) -> Option<u64> {
+pub(crate) fn stored_rows(scan: &TableScan) -> Option<u64> {
     let provider = source_as_provider(&scan.source).ok()?;
     let table = provider.as_ref().downcast_ref::<OverlayTable>()?;
     table.pinned().partitions.iter().map(PinnedPartition::rows).sum()

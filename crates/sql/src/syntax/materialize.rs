@@ -21,7 +21,7 @@ pub struct Materialize {
 
 impl Materialize {
     /// Returns `input` below a new node.
-    pub(super) fn wrap(input: LogicalPlan) -> LogicalPlan {
+    pub fn wrap(input: LogicalPlan) -> LogicalPlan {
         let node = Materialize { identity: Arc::new(()), input: Arc::new(input) };
         LogicalPlan::Extension(Extension { node: Arc::new(node) })
     }

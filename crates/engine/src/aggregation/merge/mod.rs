@@ -20,6 +20,7 @@ use arrow::array::{
     Array, ArrayRef, AsArray, Decimal128Array, DictionaryArray, Float64Array, Int32Array, Int64Array, RecordBatch,
     StringArray,
 };
+use arrow::buffer::NullBuffer;
 use arrow::compute::cast;
 use arrow::datatypes::{DataType, Float64Type, Int32Type, Int64Type, SchemaRef, i256};
 use arrow::error::ArrowError;
@@ -165,6 +166,12 @@ fn intern<K: Eq + std::hash::Hash + Clone>(ids: &mut HashMap<K, u32>, values: &m
     }
 }
 
+/// Returns which of `ids` differ from the id of NULL, or `None` if all do.
+fn nulls_of(ids: &[u32], null: Option<u32>) -> Option<NullBuffer> {
+    let null = null.filter(|null| ids.contains(null))?;
+    Some(ids.iter().map(|id| *id != null).collect())
+}
+
 impl DistinctKeys {
     fn new(data_type: &DataType) -> DistinctKeys {
         match data_type {
@@ -270,13 +277,17 @@ impl DistinctKeys {
                         strings.iter().map(|text| text.as_deref().unwrap_or_default()),
                     ))
                 });
-                let is_valid = |id: &u32| Some(*id) != *null;
-                let codes: Int32Array = ids.iter().map(|id| Some(*id as i32).filter(|_| is_valid(id))).collect();
-                exact_cast(&DictionaryArray::try_new(codes, Arc::clone(entries))?, data_type)
+                let codes = Int32Array::new(ids.iter().map(|id| *id as i32).collect(), nulls_of(ids, *null));
+                let strings: ArrayRef = Arc::new(DictionaryArray::try_new(codes, Arc::clone(entries))?);
+                // A cast would return another `Arc` of the dictionary, which would then count as a new one.
+                if strings.data_type() == data_type { Ok(strings) } else { exact_cast(&strings, data_type) }
             }
-            DistinctKeys::Numbers { numbers, .. } => {
-                let numbers: Int64Array = ids.iter().map(|id| numbers[*id as usize]).collect();
-                ordered::from_keys(&numbers, data_type)
+            DistinctKeys::Numbers { numbers, ids: known, .. } => {
+                let numbers = ids.iter().map(|id| numbers[*id as usize].unwrap_or(0)).collect();
+                ordered::from_keys(
+                    &Int64Array::new(numbers, nulls_of(ids, known.get(&None::<i64>).copied())),
+                    data_type,
+                )
             }
         }
     }
@@ -581,6 +592,11 @@ impl GroupMerger {
         self.group_count
     }
 
+    /// Returns the index of the key that has the most distinct values, unless there is no key.
+    pub fn key_with_most_values(&self) -> Option<usize> {
+        (0..self.keys.len()).max_by_key(|index| self.keys[*index].len())
+    }
+
     /// Returns whether there are no groups.
     pub fn is_empty(&self) -> bool {
         self.group_count == 0
@@ -606,7 +622,8 @@ impl GroupMerger {
         RecordBatch::try_new(Arc::clone(schema), columns)
     }
 
-    fn key_columns(&self, groups: Range<usize>, schema: &SchemaRef) -> Result<Vec<ArrayRef>, ArrowError> {
+    /// Returns the keys of `groups`, in the types of the leading columns of `schema`.
+    pub fn key_columns(&self, groups: Range<usize>, schema: &SchemaRef) -> Result<Vec<ArrayRef>, ArrowError> {
         // Walk from the last key to the first. Each pair refers to its group over the preceding keys.
         let mut ids: Vec<Vec<u32>> = Vec::with_capacity(self.keys.len());
         let mut group_ids: Vec<u32> = groups.map(|group| group as u32).collect();

@@ -1,10 +1,14 @@
 //! Assigns group ids for composite keys. Each group is a pair of a parent group (over the preceding keys) and an id of
 //! the next key.
 
-use datafusion::common::HashMap;
+use std::hash::{BuildHasher, RandomState};
+use std::hint::black_box;
 
 /// The most slots of the array in which pairs are looked up without hashing. It then takes 16 MiB.
 const DIRECT_SLOTS_MAX: usize = 1 << 22;
+
+/// The number of pairs whose slots are read before any is looked up, so that their cache misses overlap.
+const PREFETCH_PAIRS: usize = 128;
 
 /// Marks a slot that has no id yet.
 pub(super) const NO_ID: u32 = u32::MAX;
@@ -27,13 +31,68 @@ enum Index {
         /// The id of the first pair of each parent group. There is no second pair if the preceding keys determine this
         /// key, as a site's id determines its name.
         first_ids: Vec<u32>,
-        other_ids: HashMap<(u32, u32), u32>,
+        other_ids: PairTable,
     },
 }
 
 impl Default for Index {
     fn default() -> Index {
-        Index::Hashed { first_ids: Vec::new(), other_ids: HashMap::default() }
+        Index::Hashed { first_ids: Vec::new(), other_ids: PairTable::default() }
+    }
+}
+
+/// A hash table with linear probing, which tells in advance where a pair belongs.
+#[derive(Debug, Default)]
+struct PairTable {
+    /// Pairs and their ids. A free slot has `NO_ID`. The length is 0 or a power of two.
+    slots: Vec<((u32, u32), u32)>,
+    len: usize,
+    /// Keeps clients from choosing pairs that collide.
+    seed: u64,
+}
+
+impl PairTable {
+    fn capacity(&self) -> usize {
+        self.slots.len() / 8 * 5
+    }
+
+    /// Returns the first index to probe. It ascends with the hash, so growing writes the slots in order.
+    fn home(&self, (group, id): (u32, u32)) -> usize {
+        let hash = (((u64::from(group) << 32) | u64::from(id)) ^ self.seed).wrapping_mul(0xff51_afd7_ed55_8ccd);
+        let hash = (hash ^ (hash >> 32)).wrapping_mul(0xc4ce_b9fe_1a85_ec53);
+        ((u128::from(hash) * self.slots.len() as u128) >> u64::BITS) as usize
+    }
+
+    /// Reads the first slot of each pair. The table must not be empty.
+    fn prefetch(&self, groups: &[u32], ids: &[u32]) {
+        black_box(groups.iter().zip(ids).fold(0, |bits, (group, id)| bits ^ self.slots[self.home((*group, *id))].1));
+    }
+
+    /// Returns the id of `pair`. If that is `NO_ID`, the caller must replace it.
+    #[inline]
+    fn entry(&mut self, pair: (u32, u32)) -> &mut u32 {
+        if self.len == self.capacity() {
+            self.grow();
+        }
+        let mut index = self.home(pair);
+        while self.slots[index].1 != NO_ID && self.slots[index].0 != pair {
+            index = (index + 1) & (self.slots.len() - 1);
+        }
+        let slot = &mut self.slots[index];
+        self.len += usize::from(slot.1 == NO_ID);
+        slot.0 = pair;
+        &mut slot.1
+    }
+
+    #[inline(never)]
+    fn grow(&mut self) {
+        let seed = if self.slots.is_empty() { RandomState::new().hash_one(0_u8) } else { self.seed };
+        let slots = vec![((0, 0), NO_ID); (2 * self.slots.len()).max(64)];
+        for (pair, id) in std::mem::replace(self, PairTable { slots, len: 0, seed }).slots {
+            if id != NO_ID {
+                *self.entry(pair) = id;
+            }
+        }
     }
 }
 
@@ -77,11 +136,16 @@ impl PairInterner {
             }
             Index::Hashed { first_ids, other_ids } => {
                 first_ids.resize(group_count, NO_ID);
-                for (group, id) in groups.iter_mut().zip(ids) {
-                    let first = &mut first_ids[*group as usize];
-                    let is_first = *first == NO_ID || pairs[*first as usize].1 == *id;
-                    let slot = if is_first { first } else { other_ids.entry((*group, *id)).or_insert(NO_ID) };
-                    *group = assign(slot, (*group, *id), pairs);
+                for (groups, ids) in groups.chunks_mut(PREFETCH_PAIRS).zip(ids.chunks(PREFETCH_PAIRS)) {
+                    if other_ids.len > first_ids.len() {
+                        other_ids.prefetch(groups, ids);
+                    }
+                    for (group, id) in groups.iter_mut().zip(ids) {
+                        let first = &mut first_ids[*group as usize];
+                        let is_first = *first == NO_ID || pairs[*first as usize].1 == *id;
+                        let slot = if is_first { first } else { other_ids.entry((*group, *id)) };
+                        *group = assign(slot, (*group, *id), pairs);
+                    }
                 }
             }
         }
@@ -92,9 +156,9 @@ impl PairInterner {
         let index_bytes = match &self.index {
             Index::Direct { slots, .. } => slots.len() * 4,
             Index::Hashed { first_ids, other_ids } => {
-                // An entry has 12 bytes and 1 control byte, divided by the maximum load factor of 7/8.
+                // An entry has 12 bytes, divided by the maximum load factor of 5/8.
                 slots_needed(first_ids.len(), first_ids.capacity(), additional) * 4
-                    + slots_needed(other_ids.len(), other_ids.capacity(), additional) * 15
+                    + slots_needed(other_ids.len, other_ids.capacity(), additional) * 20
             }
         };
         index_bytes + slots_needed(self.pairs_by_id.len(), self.pairs_by_id.capacity(), additional) * 8
@@ -109,6 +173,8 @@ pub(super) fn slots_needed(len: usize, capacity: usize, additional: usize) -> us
 
 #[cfg(test)]
 mod tests {
+    use std::collections::HashMap;
+
     use super::*;
 
     #[test]

@@ -43,6 +43,7 @@ use extremes::Extremes;
 use groups::Groups;
 use inputs::Inputs;
 use operand::Operand;
+pub(crate) use operand::resolution;
 
 /// The number of codes up to which a direct lookup table is always used. A table is allocated per zone, and at 256 KiB
 /// it still fits in the CPU cache.
@@ -495,10 +496,11 @@ fn number_codes(numbers: &Int64Array) -> (Vec<u32>, usize) {
     }
     let mut code_by_value: HashMap<i64, u32> = HashMap::default();
     // Remembers one value per slot. Unlike a comparison with the previous value, this rarely mispredicts a branch.
-    let mut recent = [(first, 0); 256];
+    let slot_bits = (numbers.len() / 4).clamp(1 << 8, 1 << 13).ilog2();
+    let mut recent = vec![(first, 0); 1 << slot_bits];
     code_by_value.insert(first, 0);
     let codes = numbers.iter().map(|number| {
-        let slot = &mut recent[((*number as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 56) as usize];
+        let slot = &mut recent[((*number as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> (64 - slot_bits)) as usize];
         if slot.0 != *number {
             let next = code_by_value.len() as u32;
             *slot = (*number, *code_by_value.entry(*number).or_insert(next));

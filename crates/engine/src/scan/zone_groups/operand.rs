@@ -153,7 +153,7 @@ impl Parts {
 }
 
 /// Returns the periods in which `expr` is constant, if it reads a time once and takes its date or one of its fields.
-fn resolution(expr: &Expr, columns: &Schema) -> Option<Resolution> {
+pub(crate) fn resolution(expr: &Expr, columns: &Schema) -> Option<Resolution> {
     let mut inputs = expr.children().into_iter().filter(|child| !child.is::<Literal>());
     let input = inputs.next().filter(|_| inputs.next().is_none())?;
     let text = |argument: &Expr| Some(argument.downcast_ref::<Literal>()?.value().try_as_str()??.to_owned());
