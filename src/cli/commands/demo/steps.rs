@@ -42,11 +42,11 @@ pub async fn generate_data(
     let explanation = "The demo generates hourly air-quality readings as CSV files. Ingest converts each day into one \
                 Parquet partition.";
     out.step("Generate and ingest data", explanation).await?;
+    let start = Instant::now();
     let csv = sandbox.generate(arguments.days, SITES, arguments.seed).await?;
     let data = sandbox.ingest().await?;
     sandbox.configure(|config| {
-        // Long enough to show the missing partitions before repair restores them.
-        config["repair_after_s"] = 2.into();
+        config["repair_after_s"] = repair_delay_s(start.elapsed()).into();
         config["faults"] = true.into();
     })?;
     let dates = format!("{} to {}", data.dates[0], data.dates[data.dates.len() - 1]);
@@ -59,6 +59,12 @@ pub async fn generate_data(
     let rejected = summary::format_rows(data.rows_rejected);
     out.field("ingested", &format!("{partitions}, {}, {rejected} rejected", format_bytes(data.parquet_bytes)))?;
     Ok(data)
+}
+
+/// Returns a delay that lets the demo show the missing partitions before repair restores them, also on a slow machine.
+/// Its three queries take two to three times as long as generating and ingesting the data.
+fn repair_delay_s(ingest_time: Duration) -> u64 {
+    (4 * ingest_time).as_secs().clamp(2, 30)
 }
 
 pub async fn start_cluster(out: &mut Printer, sandbox: &mut Sandbox) -> Result<NodeStatus, DemoError> {
