@@ -24,6 +24,7 @@ use super::target::Target;
 
 /// How long a node may take to stop. It exceeds the time that a node waits for running queries.
 const STOP_TIMEOUT: Duration = Duration::from_secs(25);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A node process that this program started.
 pub struct NodeProcess {
@@ -36,6 +37,14 @@ impl NodeProcess {
     pub fn kill(&mut self) -> std::io::Result<()> {
         self.child.kill()?;
         self.child.wait().map(drop)
+    }
+
+    /// Waits up to [`EXIT_TIMEOUT`] for a stopped node, which unlocks its state directory before its last work.
+    pub async fn wait_for_exit(&mut self) {
+        let start = Instant::now();
+        while matches!(self.child.try_wait(), Ok(None)) && start.elapsed() < EXIT_TIMEOUT {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
     }
 }
 

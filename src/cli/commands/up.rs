@@ -441,9 +441,11 @@ fn poll_exits(started: &mut [NodeProcess], exited: &mut BTreeMap<NodeId, bool>) 
 
 async fn stop_all(target: &Target, started: &mut [NodeProcess]) {
     let ids: Vec<NodeId> = started.iter().map(|process| process.id.clone()).collect();
-    for (id, outcome) in spawn::stop(target, &ids).await {
-        if matches!(outcome, spawn::StopOutcome::Failed(_)) {
-            eprintln!("{id} {outcome}");
+    for (process, (id, outcome)) in started.iter_mut().zip(spawn::stop(target, &ids).await) {
+        match outcome {
+            spawn::StopOutcome::Stopped => process.wait_for_exit().await,
+            spawn::StopOutcome::NotRunning => {}
+            spawn::StopOutcome::Failed(_) => eprintln!("{id} {outcome}"),
         }
     }
     // `spawn::stop` misses a process that has not locked its state directory yet.
