@@ -442,6 +442,31 @@ fn logs_of_both_sides_merge_unless_they_differ_in_one_row() {
     }
 }
 
+/// B stores a record, but A never learns of that. B then recovers it, and acknowledges its repetition without a change.
+#[test]
+fn repetition_of_a_recovered_row_survives_the_merge() {
+    let mut cluster = LiveCluster::start(&["a", "b"], 0);
+    cluster.write("a", &[("t,s=x v=1i", 0)]);
+    let segment = cluster.segments("a").remove(0);
+    let before = fs::read(&segment).unwrap();
+    cluster.sim.client("sensor", async {
+        assert_eq!(post("b", &format!("t,s=y v=2i {START_S}")).await, Some((204, String::new())));
+        Ok(())
+    });
+    while fs::read(&segment).unwrap() == before {
+        assert!(!cluster.sim.step().unwrap(), "the write ended before A had logged it");
+    }
+    cluster.sim.partition_oneway("b", "a");
+    cluster.advance(1);
+    cluster.set_isolated("a", true);
+    cluster.advance(15);
+    cluster.write("a", &[("t,s=z v=3i", 0)]);
+    assert_eq!(cluster.query("a", ROWS).unwrap(), "x|1 z|3");
+    cluster.set_isolated("a", false);
+    cluster.advance(15);
+    assert_eq!(cluster.query("a", ROWS).unwrap(), "x|1 y|2 z|3");
+}
+
 #[test]
 fn flush_of_an_idle_side_does_not_conflict_with_a_statement() {
     for (writer, idle, statement, expected) in [
@@ -454,6 +479,8 @@ fn flush_of_an_idle_side_does_not_conflict_with_a_statement() {
         cluster.set_isolated(idle, true);
         cluster.advance(15);
         cluster.call(writer, async move |client| client.execute(sql(statement)).await.map(drop).unwrap());
+        // A rejected row is no write either.
+        assert_eq!(cluster.post(idle, &[("t,s=x v=true", 1)]).0, 400);
         cluster.set_isolated(idle, false);
         cluster.advance(15);
         assert_eq!(cluster.query("a", ROWS).ok().as_deref(), expected, "{statement}");

@@ -132,6 +132,12 @@ impl Classifier {
 }
 
 impl Decision {
+    /// Returns whether any row of the request is accepted, which may repeat a stored one.
+    pub fn has_accepted_rows(&self) -> bool {
+        let rejected: BTreeSet<_> = self.outcome.rejected.iter().flat_map(|group| &group.rows).collect();
+        !self.outcome.is_declined && self.rows.positions.iter().any(|position| !rejected.contains(position))
+    }
+
     pub fn has_late_rows(&self) -> bool {
         self.is_late.count_set_bits() > 0
     }

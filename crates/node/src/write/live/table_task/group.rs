@@ -5,7 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use overlay_cluster::consensus::Attempt;
+use overlay_cluster::consensus::{Attempt, WriteMode};
 use overlay_cluster::tables::{ClosedLog, Retention, Stamp, TableVersion};
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
@@ -237,7 +237,15 @@ impl TableTask {
                 Box::pin(self.apply_to_stored(schema.clone(), version, &entry.closed_logs, decisions, cells)).await?
             }
         };
-        let Some((changes, record)) = record else { return Ok(decisions) };
+        let Some((changes, record)) = record else {
+            // The rows may repeat a recovered record that the other side of a split has given up. The merge would drop
+            // this side if it had only flushed, and opening a log counts as a write.
+            let may_be_merged = writer.node.membership.write_mode() == WriteMode::Available;
+            if may_be_merged && self.log.is_none() && decisions.iter().any(Decision::has_accepted_rows) {
+                Box::pin(self.open_log(schema, Some(&entry.stamp))).await?;
+            }
+            return Ok(decisions);
+        };
         self.record_private_sites(&schema, &changes).await?;
 
         if self.log.is_none() {
