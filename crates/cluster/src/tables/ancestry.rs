@@ -87,11 +87,19 @@ impl Proposal {
         }
     }
 
-    /// Forgets the partitions that earlier changes superseded. Call it if no member can write to an earlier catalog.
+    /// Forgets the partitions that earlier changes superseded, and the logs that they settled. Call it if no member can
+    /// write to an earlier catalog.
     pub fn forget_ancestors(&mut self) {
-        for (_, entry) in self.0.iter_mut().filter(|(_, entry)| !entry.superseded.is_empty()) {
+        for (_, entry) in &mut self.0 {
+            if entry.superseded.is_empty() && entry.closed_logs.len() <= 1 {
+                continue;
+            }
             let entry = Arc::make_mut(entry);
             entry.superseded.retain(|old| old.removed_by == entry.stamp && entry.version.is_some());
+            // This change may have closed the last one.
+            let last = entry.closed_logs.pop();
+            entry.closed_logs.retain(|closed| !closed.is_settled());
+            entry.closed_logs.extend(last);
         }
     }
 }
@@ -116,10 +124,10 @@ impl TableEntry {
         {
             return false;
         }
-        let mut unsettled = other.closed_logs.iter().filter(|theirs| !theirs.is_settled());
-        unsettled.all(|theirs| match self.closed_log(theirs.log.id) {
+        // Even a settled log may lack a record that this side has recovered, since its writer gives up a failed append.
+        other.closed_logs.iter().all(|theirs| match self.closed_log(theirs.log.id) {
             Some(own) => !theirs.is_gap && own.end() <= theirs.end(),
-            None if !self.clock.includes(&theirs.log.opened_by) => true,
+            None if theirs.is_settled() || !self.clock.includes(&theirs.log.opened_by) => true,
             None => !theirs.is_gap && self.log_with_id(theirs.log.id).is_none(),
         })
     }

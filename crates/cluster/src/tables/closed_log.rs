@@ -19,7 +19,8 @@ use super::entry::{ChangeSummary, TableEntry};
 use super::log::TableLog;
 use super::writes::{Author, PartitionWrite, TableError};
 
-/// The maximum number of closed logs of a table. Each recovery without one of the copies adds one.
+/// The maximum number of closed logs of a table. Each recovery without one of the copies adds one, and so does each
+/// log that is closed during a split.
 pub(super) const CLOSED_LOGS_MAX: usize = 16;
 
 /// The start of a gap whose oldest row is unknown: the year 1900, in Unix seconds.
@@ -137,7 +138,7 @@ impl ClosedLog {
         records.into_iter().map(|(_, record)| record).collect()
     }
 
-    /// Returns whether the table has every record that any copy may have.
+    /// Returns whether the table needs none of the copies.
     pub(super) fn is_settled(&self) -> bool {
         !self.is_gap && self.log.nodes.is_empty()
     }
@@ -173,9 +174,12 @@ impl Proposal {
     /// Records how much of the log that the change closes has been read.
     pub fn add_closed_log(&mut self, closed: ClosedLog) {
         let logs = &mut Arc::make_mut(&mut self.0[0].1).closed_logs;
-        logs.retain(|other| !other.is_settled() && other.log.id != closed.log.id);
+        logs.retain(|other| other.log.id != closed.log.id);
         while logs.len() >= CLOSED_LOGS_MAX {
-            let dropped = logs.remove(logs.iter().position(|other| !other.is_gap).unwrap_or(0));
+            // The other side of a split knows only the oldest ones, so a merge compares those.
+            let settled = logs.iter().rposition(ClosedLog::is_settled);
+            let complete = logs.iter().position(|other| !other.is_gap);
+            let dropped = logs.remove(settled.or(complete).unwrap_or(0));
             if dropped.is_gap {
                 // A gap without nodes stands for both, and only an operator can end it.
                 logs[0].log.nodes.clear();

@@ -180,3 +180,39 @@ fn side_is_idle_if_it_has_only_flushed_what_the_writing_side_has_read() {
         assert_eq!(remaining, nodes(expected), "{end_of_a:?} {end_of_b:?} {writers}");
     }
 }
+
+/// The writer gives up a record whose append failed. B has recovered it, and may yet acknowledge its repetition.
+#[test]
+fn side_is_not_idle_if_it_has_a_record_that_the_writer_gave_up() {
+    let many = CLOSED_LOGS_MAX as u64;
+    for (offset_of_b, later_logs, expected) in [(10, 0, 1), (20, 0, 2), (10, many, 1), (20, many, 2)] {
+        let (mut a, mut b) = with_open_log();
+        close(&mut a, "A B", Some((0, 10)));
+        close(&mut b, "B", Some((0, offset_of_b)));
+        a.add("t", vec![day(3, 1)]).unwrap();
+        for id in 1..=later_logs {
+            open(&mut a, id);
+            close(&mut a, "A B", Some((0, 10)));
+        }
+        let mut sides = vec![entry(&a), entry(&b)];
+        remove_idle_sides(&mut sides);
+        assert_eq!(sides.len(), expected, "{offset_of_b} {later_logs}");
+    }
+}
+
+#[test]
+fn settled_logs_are_the_first_to_be_forgotten() {
+    let (mut a, _) = with_open_log();
+    close(&mut a, "A", Some((0, 10)));
+    let last = CLOSED_LOGS_MAX as u64;
+    for id in 1..=last {
+        open(&mut a, id);
+        close(&mut a, "A B", Some((0, 10)));
+    }
+    assert_eq!((entry(&a).closed_logs.len(), kept_on(&a, "B")), (CLOSED_LOGS_MAX, vec![0]));
+
+    let mut proposal = Proposal(vec![("t".to_owned(), std::sync::Arc::new(entry(&a).clone()))]);
+    proposal.forget_ancestors();
+    let ids: Vec<u64> = proposal.0[0].1.closed_logs.iter().map(|closed| closed.log.id).collect();
+    assert_eq!(ids, [0, last]);
+}
