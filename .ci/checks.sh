@@ -96,7 +96,7 @@ run_steps() {
     slow openair openair
     slow trend-errors with_release with WHOLE_GRID=1 pytest -s tests/air_quality/test_trend.py
     slow hung-disk with HUNG_DISK=1 pytest tests/operations/test_notifications.py -k hung
-    slow privacy with SEQUENCES=200 pytest tests/operations/test_privacy.py -k sequence
+    slow privacy with_release with SEQUENCES=200 pytest tests/operations/test_privacy.py -k sequence
     slow long-ten-years with_namespaces with_release with EPISODES=110 pytest -s tests/operations/test_ten_years.py
     slow long-history with_release with OVERLAY_SECONDS=1800 OVERLAY_RESUME_S_MAX=6 pytest -s tests/test_history.py
     slow consensus-model cargo_tests 1 --release -p overlay-cluster three_leaders -- --ignored --nocapture

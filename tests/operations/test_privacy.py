@@ -166,11 +166,11 @@ def copy_of(template):
     return town
 
 
-def check_pages(town, hiding_late):
+def check_pages(town, hiding_late, late_ids):
     """Requests the open routes of all names. Returns the number of pages that show the public site."""
     pages = 0
     for name in NAMES:
-        secrets = r"secret_|\blate(_label)?\b" if name in hiding_late else "secret_"
+        secrets = rf"secret_|\b({late_ids})\b" if name in hiding_late else "secret_"
         for route in OPEN_ROUTES:
             if "{name}" in route:
                 _, text = town.http(route.replace("{name}", name))
@@ -181,6 +181,7 @@ def check_pages(town, hiding_late):
 
 def run_sequence(town, generator, counts):
     hiding_late = set()
+    late_ids = "late|late_label"
     operations = generator.choices(OPERATIONS, k=STEPS)
     if generator.random() < 0.5:
         operations.insert(0, "restore backups --table air --as old; " + DECLARE.format(t="old") + "; network air --add old")
@@ -194,6 +195,9 @@ def run_sequence(town, generator, counts):
             match command.split() if is_done else None:
                 case ["site", table, "late", *_]:
                     hiding_late.add(table)
+                case ["table", "declare", table, "--site", "label", *_] if table not in hiding_late:
+                    # The label has become a public site of its own, which an edit of `late` does not name.
+                    late_ids = "late"
                 case ["table", "rename", old, new] | ["restore", _, _, old, "--as", new] if old in hiding_late:
                     hiding_late.add(new)
                 case ["network", first, _, added] if hiding_late & {first, added}:
@@ -201,11 +205,11 @@ def run_sequence(town, generator, counts):
                 case ["replace-machine"]:
                     # The backup may precede the edit.
                     hiding_late.clear()
-            counts["pages"] += check_pages(town, hiding_late)
+            counts["pages"] += check_pages(town, hiding_late, late_ids)
     # New settings discard the cached pages.
     for name in set(NAMES) & set(town.tables()):
         town.attempt(f"publish {name} --names --title Finally")
-    counts["pages"] += check_pages(town, hiding_late)
+    counts["pages"] += check_pages(town, hiding_late, late_ids)
     for route in OPEN_ROUTES:
         assert "secret_" not in town.http(route.replace("{name}", "air_site_edits"))[1], route
 
