@@ -32,11 +32,13 @@ pub fn set_time_slice(length: Duration) {
 pub fn lower_thread_priority(steps: i32) {
     const NICENESS_MAX: libc::c_int = 19;
     let this_thread = 0;
+    let main_thread = std::process::id();
     // SAFETY: the calls take and return only integers, and affect only this thread's scheduling. An error reads as
     // a niceness of -1, which is close enough to the default.
     unsafe {
-        let current = libc::getpriority(libc::PRIO_PROCESS, this_thread);
-        let _ignored = libc::setpriority(libc::PRIO_PROCESS, this_thread, (current + steps).min(NICENESS_MAX));
+        // The thread's own niceness may already include the steps, because threads inherit it and pools reuse them.
+        let base = libc::getpriority(libc::PRIO_PROCESS, main_thread);
+        let _ignored = libc::setpriority(libc::PRIO_PROCESS, this_thread, (base + steps).min(NICENESS_MAX));
     }
 }
 
@@ -45,17 +47,30 @@ mod tests {
     use super::*;
 
     #[allow(unsafe_code)]
+    fn niceness() -> i32 {
+        // SAFETY: the call takes and returns only integers. On Linux, process 0 is the calling thread.
+        unsafe { libc::getpriority(libc::PRIO_PROCESS, 0) }
+    }
+
+    #[test]
+    fn priority_is_lowered_only_once() {
+        fn lower() -> i32 {
+            lower_thread_priority(5);
+            niceness()
+        }
+        let expected = (niceness() + 5).min(19);
+        let parent = std::thread::spawn(|| [lower(), std::thread::spawn(lower).join().unwrap(), lower()]);
+        assert_eq!(parent.join().unwrap(), [expected; 3]);
+    }
+
+    #[allow(unsafe_code)]
     #[test]
     fn setting_time_slice_preserves_niceness() {
-        // SAFETY: the call takes and returns only integers. On Linux, process 0 is the calling thread.
-        let niceness = || unsafe { libc::getpriority(libc::PRIO_PROCESS, 0) };
         std::thread::spawn(move || {
-            // SAFETY: as above.
+            // SAFETY: the call takes and returns only integers.
             assert_eq!(unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, 7) }, 0);
             set_time_slice(Duration::from_millis(1));
             assert_eq!(niceness(), 7);
-            lower_thread_priority(5);
-            assert_eq!(niceness(), 12);
             lower_thread_priority(50);
             set_time_slice(Duration::from_millis(20));
             assert_eq!(niceness(), 19);

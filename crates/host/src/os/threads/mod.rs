@@ -29,7 +29,8 @@ pub fn set_time_slice(length: Duration) {
 
 /// Lets other threads run before the calling thread. Without competition, it is no slower.
 ///
-/// - Linux adds `steps` to its niceness. Each step reduces its CPU share by a fifth relative to a competing thread.
+/// - Linux sets its niceness to that of the main thread plus `steps`. Each step reduces its CPU share by a fifth
+///   relative to a competing thread.
 /// - macOS subtracts `steps` from its priority, which is 31 by default.
 /// - Windows stops raising its priority after a wait, so that other threads preempt it when they wake up.
 pub fn lower_thread_priority(steps: i32) {
