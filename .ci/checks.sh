@@ -476,10 +476,8 @@ arm() {
 
 # Checks the one crate that has code for particular systems. Without blake3's assembly, that needs no C compiler for them.
 other_systems() {
-    # The standard library needs it for its import libraries.
-    command -v x86_64-w64-mingw32-dlltool >/dev/null || apt_install --no-install-recommends binutils-mingw-w64-x86-64
-    need_standard_library "$windows"
-    need_standard_library "$macos"
+    need_standard_library "$windows" check
+    need_standard_library "$macos" check
     cargo clippy --locked --package overlay-host --all-targets --features blake3/pure --target "$windows" --target "$macos" \
         --target-dir "$target/other-systems" -- -Dwarnings
 }

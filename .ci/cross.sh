@@ -23,16 +23,20 @@ cross() (
     CARGO_TARGET_DIR=$target/cross "$1" "$2" --locked --manifest-path "$manifest" "${@:3}"
 )
 
-# Provides the standard library of a target. Builds it unless `rustup target add` has installed it.
+# Provides the standard library of a target, unless `rustup target add` has installed it: need_standard_library TRIPLE [check].
+# With `check`, it has only the metadata, which is enough for Clippy.
 need_standard_library() {
+    local command=${2:-build}
     if [ -d "$(rustc --print target-libdir --target "$1")" ]; then return; fi
     command -v micromamba >/dev/null || skip "requires \`rustup target add $1\` or micromamba"
-    install_tool "$1" from_rust_source "$1" "$(rustc --version | cut -d ' ' -f 2)"
-    add_rustflag "$1" "--sysroot=$tools/$1"
+    install_tool "$1-$command" from_rust_source "$1" "$(rustc --version | cut -d ' ' -f 2)" "$command"
+    add_rustflag "$1" "--sysroot=$tools/$1-$command"
 }
 
-# Builds a system root: from_rust_source TRIPLE VERSION.
+# Builds a system root: from_rust_source TRIPLE VERSION build|check.
 from_rust_source() (
+    extension=rlib
+    [ "$3" = build ] || extension=rmeta
     micromamba create -q -y -p "$dir/source" -c conda-forge --no-deps --always-copy "rust-src=$2"
     cd "$dir/source/lib/rustlib/src/rust/library"
     # The shared library would need the target's linker.
@@ -40,8 +44,8 @@ from_rust_source() (
     unset RUSTC_WORKSPACE_WRAPPER
     # The metadata distinguishes the library's dependencies from our copies of the same crates.
     RUSTC_BOOTSTRAP=1 RUSTFLAGS='-Zforce-unstable-if-unmarked -Cmetadata=std -Cembed-bitcode=yes -Copt-level=1 --cap-lints=allow' \
-        cargo build --quiet --release --package sysroot --features backtrace,panic-unwind --target "$1" --target-dir build
-    install -Dt "$dir/lib/rustlib/$1/lib" build/"$1"/release/deps/*.rlib
+        cargo "$3" --quiet --release --package sysroot --features backtrace,panic-unwind --target "$1" --target-dir build
+    install -Dt "$dir/lib/rustlib/$1/lib" build/"$1"/release/deps/*."$extension"
     rm -rf "$dir/source"
 )
 
