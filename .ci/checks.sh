@@ -43,7 +43,6 @@ run_steps() {
     background retention with_windows_rules marked_tests backup -k retention
     step operations with_windows_rules marked_tests operations
     step acme with_windows_rules acme
-    step declared marked_tests declared
     finish retention
 
     background backup with_windows_rules marked_tests backup -k 'not retention'
@@ -53,20 +52,22 @@ run_steps() {
 
     step labs with_windows_rules python3 .ci/docs.py run docs/teach/{labs,lab_routing,lab_chunking,lab_fairness,lab_failure,lab_split}.md "$target/debug"
     step network-guide network_guide
-    step postgresql-port with_any_data with OVERLAY_CLIENTS='psql psycopg2 psycopg3' marked_tests postgresql-port
+    finish
 
-    # These use free ports, so a second one takes the place of the Rust tests when those end. The longest comes first.
+    # These use free ports, and most of them less than a core, so three run at once. The longest comes first.
     queued web-tests web_tests
-    queued python with_any_data python_package
     queued ten-years with_namespaces marked_tests ten-years
-    queued summaries with_windows_rules marked_tests summaries
-    queued history with_windows_rules marked_tests history
+    queued python with_any_data python_package
     queued collectors collectors
+    queued declared marked_tests declared
+    queued summaries with_windows_rules marked_tests summaries
+    queued calibrate marked_tests calibrate
+    queued postgresql-port with_any_data with OVERLAY_CLIENTS='psql psycopg2 psycopg3' marked_tests postgresql-port
     queued mqtt mqtt
+    queued history with_windows_rules marked_tests history
     queued sql-oracles with_oracles OVERLAY_STATEMENTS=0..300 ignored_tests 2 results_match_postgresql_and_duckdb
     queued write-model marked_tests write-model
     queued jdbc flight_jdbc
-    queued calibrate marked_tests calibrate
     finish
 
     # These tests measure delays, so they run alone.
