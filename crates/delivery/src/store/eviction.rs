@@ -69,6 +69,8 @@ pub(super) struct SpaceRequest {
 pub(super) struct StoreUsage {
     pub capacity: StoreSpace,
     pub free: StoreSpace,
+    /// The bytes of memory that a flow above its share must leave free. Other flows may be using them.
+    pub reserve: u64,
     /// The space used by each flow's results, in any state.
     pub by_flow: BTreeMap<Flow, StoreSpace>,
 }
@@ -88,9 +90,15 @@ impl StoreUsage {
         used.memory > share.memory || used.disk > share.disk
     }
 
+    /// Returns the free memory that a flow may use.
+    fn available_memory(&self, flow: &Flow) -> u64 {
+        if self.exceeds_share(flow) { self.free.memory.saturating_sub(self.reserve) } else { self.free.memory }
+    }
+
     fn satisfies(&self, request: &SpaceRequest) -> bool {
+        let memory = self.available_memory(&request.flow);
         let fits_on_disk = request.space.disk > 0 && self.free.disk >= request.space.disk;
-        self.free.memory >= request.space.memory || (fits_on_disk && self.free.memory >= SPILLED_ENTRY_BYTES)
+        memory >= request.space.memory || (fits_on_disk && memory >= SPILLED_ENTRY_BYTES)
     }
 }
 
@@ -109,8 +117,8 @@ pub(super) fn select_victims(
     candidates.sort_by_cached_key(order);
     let mut evicted = Vec::new();
     for EvictionCandidate { id, flow, size, progress, .. } in candidates {
-        let evict_for_headroom =
-            progress == ReadProgress::Read && usage.free.memory < usage.capacity.memory / HEADROOM_DIVISOR;
+        let evict_for_headroom = progress == ReadProgress::Read
+            && usage.available_memory(&request.flow) < usage.capacity.memory / HEADROOM_DIVISOR;
         if usage.satisfies(request) && !evict_for_headroom {
             break;
         }
@@ -171,6 +179,7 @@ mod tests {
         let usage = StoreUsage {
             capacity: StoreSpace { memory: 1_000, disk: 0 },
             free: StoreSpace { memory: free, disk: 0 },
+            reserve: 0,
             by_flow,
         };
         let request = SpaceRequest { flow: flow('a'), space: StoreSpace { memory: requested, disk: 0 } };

@@ -507,7 +507,7 @@ impl ResultStore {
             memory: self.limits.bytes_max.saturating_sub(self.bytes),
             disk: capacity.disk.saturating_sub(self.disk.bytes()),
         };
-        StoreUsage { capacity, free, by_flow }
+        StoreUsage { capacity, free, reserve: self.limits.bytes_max / RESERVE_DIVISOR, by_flow }
     }
 
     /// Frees `memory_needed` bytes of memory for a flow, or alternatively `disk_needed` bytes of disk if that is not 0.
@@ -518,10 +518,7 @@ impl ResultStore {
         if self.fits_in_memory(flow, memory_needed) {
             return Ok(RowPlacement::Memory);
         }
-        let mut usage = self.usage(flow, 0);
-        if !self.is_within_share(flow, memory_needed) {
-            usage.free.memory = usage.free.memory.saturating_sub(self.limits.bytes_max / RESERVE_DIVISOR);
-        }
+        let usage = self.usage(flow, 0);
         let over_budget = |store: &ResultStore| StoreError::OverBudget {
             needed_bytes: memory_needed,
             held_bytes: store.bytes,

@@ -103,6 +103,49 @@ fn does_not_evict_if_eviction_cannot_free_enough() {
     assert_eq!(store.counters().bytes, 2 * RESULT_OVERHEAD_BYTES + cost(100));
 }
 
+/// A flow above its share must free the used part of the reserve as well as the space that it requests.
+#[test]
+fn evicts_enough_while_another_flow_uses_the_reserve() {
+    let mut store = ResultStore::new(StoreLimits { bytes_max: 160 * RESULT_OVERHEAD_BYTES, ..LARGE_LIMITS });
+    for id in 0..150 {
+        open(&mut store, id, at(0)).expect("the store has enough space");
+        store.finish(QueryId(id), at(0));
+        store.read_chunk(QueryId(id), 0, at(0));
+    }
+    let small_flow = Flow(Some("small".into()));
+    for id in 150..160 {
+        store.open(QueryId(id), &small_flow, rows(0).schema(), params(), at(1)).expect("the reserve has space");
+    }
+    assert_eq!(store.counters().evictions, 0);
+    assert_eq!(open(&mut store, 160, at(2)), Ok(()));
+}
+
+#[test]
+fn rejected_request_evicts_nothing() {
+    let flows = ["a", "a", "b", "c"].map(|team| Flow(Some(team.into())));
+    let mut rejections = 0;
+    for seed in 0..20 {
+        let mut random = fastrand::Rng::with_seed(seed);
+        let mut store = store_for(60);
+        for id in (0..300).map(QueryId) {
+            let mut evictions = store.counters().evictions;
+            let mut outcome = store.open(id, &flows[random.usize(..flows.len())], rows(0).schema(), params(), at(0));
+            if outcome.is_ok() {
+                evictions = store.counters().evictions;
+                outcome = store.append(id, rows(random.i64(1..200)));
+            }
+            if outcome.is_err() {
+                rejections += 1;
+                assert_eq!(store.counters().evictions, evictions, "result {id}, seed {seed}");
+            }
+            if random.u8(..4) > 0 {
+                store.finish(id, at(0));
+            }
+        }
+    }
+    assert!(rejections > 0);
+}
+
 #[test]
 fn a_read_result_lives_for_its_ttl_after_the_last_read() {
     let mut store = ResultStore::new(LARGE_LIMITS);
