@@ -355,6 +355,9 @@ impl BlockScan {
             return Ok(Some(Segments::default()));
         }
         let request = &self.plan.request;
+        if jobs.is_aggregating() && self.source.would_summarize_other_zones(request, &self.candidates) {
+            return Ok(None);
+        }
         let segments = match self.origin {
             Origin::Summaries => self.source.read_summary(request, &self.candidates).await?,
             Origin::Rows => Some(self.source.read_rows(request, &self.candidates).await?),

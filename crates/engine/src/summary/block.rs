@@ -128,6 +128,13 @@ impl BlockSource {
         self.all_rows().len().div_ceil(SEGMENT_ROWS_MIN)
     }
 
+    /// Returns whether the block has a file, or all of `statistics` in the cache.
+    pub(super) fn is_precomputed(&mut self, statistics: &BTreeSet<Statistic>) -> bool {
+        let cached = self.summaries.get(&self.id);
+        let is_cached = cached.is_some_and(|block| statistics.iter().all(|it| self.has(&block.columns, *it)));
+        is_cached || self.file().is_some()
+    }
+
     /// Returns the block with the statistics that are cached.
     pub(super) async fn open(&mut self) -> Result<Arc<Block>> {
         if !self.may_have_summary() {

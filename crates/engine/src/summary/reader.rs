@@ -69,6 +69,16 @@ impl BlockSource {
         zones
     }
 
+    /// Returns whether a request for a few `zones` would first have to summarize the rows of the whole block.
+    pub fn would_summarize_other_zones(&mut self, request: &SegmentRequest, zones: &[usize]) -> bool {
+        self.is_narrow_scan(zones) && !self.is_precomputed(&request.statistics)
+    }
+
+    /// Returns whether `zones` are in memory, and fewer than half of the block.
+    fn is_narrow_scan(&self, zones: &[usize]) -> bool {
+        matches!(self.partition, PartitionStorage::InMemory(_)) && 2 * zones.len() < self.zones().len()
+    }
+
     /// Returns the segments of `zones`, which must be ascending zones of the block. Returns `None` if the block has no
     /// summary, or if most of the selected rows would have to be read.
     ///
@@ -77,12 +87,10 @@ impl BlockSource {
     pub async fn read_summary(&mut self, request: &SegmentRequest, zones: &[usize]) -> Result<Option<Segments>> {
         let mut block = self.open().await?;
         let mut selection = self.select(&mut block, request, zones).await?;
-        let recurring_min = match (self.id.resolution, &self.partition) {
-            (Resolution::Hour, PartitionStorage::InMemory(_)) if 2 * zones.len() < self.zones().len() => {
-                NARROW_REFINED_SEGMENTS_MIN
-            }
-            (Resolution::Hour, _) => REFINED_SEGMENTS_MIN,
-            (Resolution::Zone, _) => 1,
+        let recurring_min = match self.id.resolution {
+            Resolution::Hour if self.is_narrow_scan(zones) => NARROW_REFINED_SEGMENTS_MIN,
+            Resolution::Hour => REFINED_SEGMENTS_MIN,
+            Resolution::Zone => 1,
         };
         // A small partition has no file that could keep a finer layout.
         if selection.recurring >= recurring_min

@@ -495,3 +495,33 @@ fn aggregates_equal_those_of_the_rows() {
         assert_eq!(for_peer, expected);
     }
 }
+
+#[test]
+fn aggregate_of_few_zones_reads_a_summary_only_if_it_exists() {
+    let mut fixture = Fixture::new();
+    let one_site = cast(col("site"), DataType::Utf8).eq(lit("b"));
+    let [of_value, of_level] = [col("value"), cast(col("level"), DataType::Int64)].map(|argument| {
+        let arguments = vec![WireExpression::new(&fixture.plan(argument)).unwrap()];
+        let states = vec![PartialState { kind: StateKind::Sum, arguments }];
+        PartialStage::Aggregate(PartialAggregate { keys: Vec::new(), extra_keys: 0, states })
+    });
+    fixture.scan(&of_value, &one_site, ScanPath::Any, Output::Stored);
+    assert_eq!(fixture.summaries.memory_bytes(), 0);
+
+    fixture.scan(&of_value, &col("site").is_not_null(), ScanPath::Any, Output::Stored);
+    let bytes = fixture.summaries.memory_bytes();
+    assert!(bytes > 0);
+    assert!(fixture.scan(&of_value, &one_site, ScanPath::Any, Output::Stored).1);
+    fixture.scan(&of_level, &one_site, ScanPath::Any, Output::Stored);
+    assert_eq!(fixture.summaries.memory_bytes(), bytes);
+
+    let block =
+        BlockSource::all(&fixture.summaries, &fixture.partitions[0], &fixture.table, Resolution::Zone).remove(0);
+    let id = block.id();
+    let content = finish(block.encode()).unwrap().unwrap();
+    fixture.replicas.write_summary(&id.partition, &id.file_stem(), &content).unwrap();
+    fixture.summaries = Arc::default();
+    fixture.summaries.read_files_of(&fixture.replicas);
+    fixture.scan(&of_level, &one_site, ScanPath::Any, Output::Stored);
+    assert!(fixture.summaries.memory_bytes() > 0);
+}
