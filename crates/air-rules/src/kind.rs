@@ -167,6 +167,7 @@ mod tests {
                 assert!((found.1.unwrap() - expected).abs() < 1e-4, "{parameter} in {unit}: {found:?}");
             }
             assert_eq!(kind.over_time([].into_iter()), (0, None));
+            assert!((kind.average_of_pair(values.map(Some)).unwrap() - at_once).abs() < 1e-4, "{parameter} in {unit}");
             assert_eq!(kind.over_time([360.0].into_iter()), (1, Some(360.0)));
             assert_eq!(DEPENDENT_PARAMETERS.contains(&parameter), matches!(kind, Kind::Direction | Kind::Counter));
         }

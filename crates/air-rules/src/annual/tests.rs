@@ -99,6 +99,17 @@ fn a_year_is_incomplete_with_one_day_less_than_its_rules_need() {
 }
 
 #[test]
+fn india_needs_the_hours_of_104_days_and_of_4_days_in_each_month() {
+    for missing in [0, 1] {
+        let spread = case(India, "OZONE", "UG/M3").hours((missing..104 * 24).map(|n| n * 7 / 2), 1.0);
+        let late = case(India, "OZONE", "UG/M3").hours(27 * 24 + missing..8760, 1.0);
+        for case in [spread, late] {
+            assert_eq!(case.get("98th percentile of hourly means").is_complete, missing == 0);
+        }
+    }
+}
+
+#[test]
 fn a_mean_is_converted_and_rounded_before_it_is_compared() {
     assert_eq!(case(Eu, "NO2", "PPB").hours(0..8760, 21.17).show(MEAN), "40 UG/M3: met");
     assert_eq!(case(Eu, "NO2", "PPB").hours(0..8760, 21.18).show(MEAN), "41 UG/M3: exceeded");

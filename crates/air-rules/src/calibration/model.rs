@@ -221,4 +221,14 @@ mod tests {
         let line = Line { intercept: 0.0, raw_max: 0.01, ..LINE };
         assert_near(line.apply(Instrument::new("PM2.5", "MG/M3", None), 0.1, None), OTHER_MAKE_SHARE * 0.080_04);
     }
+
+    #[test]
+    fn each_correction_has_its_own_curve() {
+        // EPA's equations for 100 µg/m³ at a humidity of 50 %.
+        for (correction, expected) in [(None, 0.1), (Some("atm"), 0.080_04), (Some("cf_1"), 0.053_84)] {
+            let sensor = Instrument::new("PM2.5", "MG/M3", correction);
+            assert_eq!(sensor.correction(), correction);
+            assert_near(sensor.baseline(0.1, Some(50.0)), expected);
+        }
+    }
 }
