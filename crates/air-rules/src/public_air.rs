@@ -317,6 +317,7 @@ mod tests {
     #[test]
     fn the_worst_fresh_pollutant_describes_the_site() {
         let worst = Pollutant { calibration: Some("epa".to_owned()), ..rated("PM2.5", 120) };
+        let worst = Pollutant { value_low: Some(5.0), value_high: Some(9.0), ..worst };
         let pollutants = vec![rated("SO2", 30), stale(rated("PM10", 200)), worst, unusable("CO", "flagged")];
         let expected = PublicAir {
             last_seen: 5,
@@ -325,6 +326,8 @@ mod tests {
             category: Some(3),
             parameter: Some("PM2.5".to_owned()),
             value: Some(7.0),
+            value_low: Some(5.0),
+            value_high: Some(9.0),
             unit: Some("UG/M3".to_owned()),
             latest_us_aqi: Some(39),
             is_calibrated: true,
@@ -353,6 +356,19 @@ mod tests {
         let rising = Pollutant { latest: Some(150.0), ..rated("PM2.5", 40) };
         assert!(alone(vec![rising.clone()]).warning.is_some());
         assert_eq!(alone(vec![Pollutant { is_public_hour: false, ..rising }]).warning, None);
+    }
+
+    #[test]
+    fn neighbours_in_smoke_warn_a_site_that_reads_clean() {
+        let smoke = Pollutant { value: Some(100.0), latest: Some(100.0), ..rated(PM25, 182) };
+        let mut sites = Vec::new();
+        for (east, pollutant) in [(0.0, smoke.clone()), (0.01, smoke), (0.02, rated(PM25, 39)), (1.0, rated(PM25, 39))]
+        {
+            sites.push(SiteState { position: (45.0, east), pollutants: vec![pollutant], ..SiteState::default() });
+        }
+        let all = PublicAir::of_sites(AirIndex::Us, sites);
+        let found = Vec::from_iter(all.iter().map(|air| (air.warning.map(|it| it.kind.name()), air.may_miss_smoke)));
+        assert_eq!(found, [(None, false), (None, false), (Some("nearby"), false), (None, true)]);
     }
 
     #[test]
