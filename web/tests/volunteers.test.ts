@@ -202,7 +202,9 @@ async function editAlerts(page: Page, webhook: string, messages: string[]) {
 
 async function calibrate(page: Page, cluster: Cluster) {
   // This stands for the feed of an agency, whose monitor stood beside the sensor before the smoke.
-  const hours = `SELECT time, 'Town hall' AS site, latitude, longitude, 1 + 0.4 * pm25_atm_a AS pm25
+  // The simulated air depends on the clock, so the tested hours can lie above the fitted range. There, a line below
+  // EPA's curve returns to the curve, and may be refused. This line is far above it, so it is always an improvement.
+  const hours = `SELECT time, 'Town hall' AS site, latitude, longitude, 15 + 0.8 * pm25_atm_a AS pm25
     FROM air WHERE sensor = 'elm_street' AND time < now() - INTERVAL '42 hours'`;
   await cluster.importCsv("agency", [(await cluster.overlay("sql", "-q", "--format", "csv", hours)).trim()]);
   const columns = "--site site --value pm25 --latitude latitude --longitude longitude --interval 1h --checked";
