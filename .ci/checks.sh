@@ -467,13 +467,13 @@ packages() {
     packaging/try ${PROGRAM_DIR:+--no-budget}
 }
 
-# ARM_PROFILE=release tests the optimised programs, which take longer to build.
+# Emulation is about 15 times slower. Without the optimisation of CI's build, a query of the guide would miss its deadline.
 arm() {
-    local triple=aarch64-unknown-linux-gnu profile=${ARM_PROFILE:-dev}
+    local triple=aarch64-unknown-linux-gnu
     apt_install gcc-aarch64-linux-gnu libc6-dev-arm64-cross qemu-user
     need_standard_library $triple
-    CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER=aarch64-linux-gnu-gcc cross cargo build --profile "$profile" --target "$triple"
-    tests/arm.sh "$target/cross/$triple/${profile/#dev/debug}"
+    CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER=aarch64-linux-gnu-gcc cross cargo build --config "$PWD/.ci/cargo.toml" --target "$triple"
+    tests/arm.sh "$target/cross/$triple/debug"
 }
 
 # Checks the one crate that has code for particular systems. Without blake3's assembly, that needs no C compiler for them.
