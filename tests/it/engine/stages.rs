@@ -10,6 +10,7 @@ use overlay_core::TableSchema;
 use overlay_core::table::{ColumnDef, ColumnRole, TableDefinition};
 use overlay_engine::message::ScanPath;
 use overlay_ingest::airnow::generate::{GenerateOptions, generate};
+use overlay_runtime::threads::BackgroundRuntime;
 use overlay_storage::Layout;
 use serde_json::json;
 
@@ -309,16 +310,21 @@ async fn top_k_per_zone_matches_the_reference() {
 /// Aggregates that are too numerous or too long for a scanning node still succeed, on the Leader.
 #[tokio::test]
 async fn oversized_aggregates_fall_back_to_sending_rows() {
-    let node = SingleNodeFixture::new(26);
-    let counts: Vec<String> = (0..161).map(|aqi| format!("count(*) FILTER (WHERE aqi > {aqi})")).collect();
-    let terms: Vec<String> = (0..60).map(|term| format!("- latitude * {term}.5 + longitude")).collect();
-    for columns in [counts.join(", "), format!("max(concentration {})", terms.join(" "))] {
-        let sql = format!("SELECT {columns} FROM observations");
-        assert!(!explain(&node, &sql).await.contains("stage="), "{sql}");
-        let expected = node.query(&sql, ScanPath::Reference).await;
-        assert!(expected.is_ok(), "{expected:?}");
-        assert_eq!(node.query(&sql, ScanPath::Any).await, expected, "{sql}");
-    }
+    // Unoptimised, the long expression needs the stack of a node's plan threads, which is larger than a test's.
+    let plan_threads = BackgroundRuntime::for_plans(1).expect("threads can be started");
+    let comparison = plan_threads.handle().spawn(async {
+        let node = SingleNodeFixture::new(26);
+        let counts: Vec<String> = (0..161).map(|aqi| format!("count(*) FILTER (WHERE aqi > {aqi})")).collect();
+        let terms: Vec<String> = (0..60).map(|term| format!("- latitude * {term}.5 + longitude")).collect();
+        for columns in [counts.join(", "), format!("max(concentration {})", terms.join(" "))] {
+            let sql = format!("SELECT {columns} FROM observations");
+            assert!(!explain(&node, &sql).await.contains("stage="), "{sql}");
+            let expected = node.query(&sql, ScanPath::Reference).await;
+            assert!(expected.is_ok(), "{expected:?}");
+            assert_eq!(node.query(&sql, ScanPath::Any).await, expected, "{sql}");
+        }
+    });
+    comparison.await.expect("the results are equal");
 }
 
 /// An error in a selected row fails the query, but a row that is filtered out cannot cause one.
