@@ -8,8 +8,8 @@ programs=$(realpath "${1:?usage: tests/arm.sh BIN_DIR}")
 cd "$(dirname "$0")/.."
 
 # Overlay starts copies of itself, so the kernel must know the emulator. In a user namespace, that affects no other process.
-if [ -z "${OVERLAY_EMULATED:-}" ]; then
-    OVERLAY_EMULATED=1 exec unshare --map-root-user --mount tests/arm.sh "$programs"
+if [ -z "${EMULATED:-}" ]; then
+    EMULATED=1 exec unshare --map-root-user --mount tests/arm.sh "$programs"
 fi
 mount -t binfmt_misc none /proc/sys/fs/binfmt_misc
 # A 64-bit little-endian ELF file whose e_machine, at offset 18, is EM_AARCH64.
