@@ -21,11 +21,11 @@ ADDRESS = "127.0.0.1:60051"
 CA_FILE = ".overlay/tls/ca.crt"
 WORKING = {"library", "park", "clinic", "station", "market"}
 # A public page runs two statements of up to 30 s each. Under the emulation of tests/arm.sh, they can take that long.
-TIMEOUT_S = 150 if "EMULATED" in os.environ else 30
+PAGE_TIMEOUT_S = 150 if "EMULATED" in os.environ else 30
 
 
 def get_anonymously(path):
-    with urllib.request.urlopen(f"https://{ADDRESS}{path}", context=ssl.create_default_context(cafile=CA_FILE), timeout=TIMEOUT_S) as response:
+    with urllib.request.urlopen(f"https://{ADDRESS}{path}", context=ssl.create_default_context(cafile=CA_FILE), timeout=PAGE_TIMEOUT_S) as response:
         return response.read().decode()
 
 
@@ -62,7 +62,7 @@ problems = {row["site_id"]: row["problem"] for row in select("SELECT site_id, pr
 assert problems == {"school": "channels disagree", "farm": "silent"}, problems
 
 # The alert omits the failed and the indoor sensor. It keeps the farm, which fell silent in the smoke.
-wait_until(lambda: re.search(r"^smoke +firing\b", run("alert", "list"), re.M), TIMEOUT_S, interval=0.2)
+wait_until(lambda: re.search(r"^smoke +firing\b", run("alert", "list"), re.M), interval=0.2)
 [alert] = json.loads(run("alert", "list", "--json"))
 assert {instance["labels"]["site_id"] for instance in alert["instances"]} == WORKING | {"farm"}, alert
 
@@ -101,7 +101,7 @@ assert statuses == dict.fromkeys(["library", "Central Park", "station", "market"
 
 def write(url, token, line, **options):
     request = urllib.request.Request(f"{url}/write", line.encode(), {"Authorization": f"Token {token}"})
-    with urllib.request.urlopen(request, timeout=TIMEOUT_S, **options) as response:
+    with urllib.request.urlopen(request, timeout=30, **options) as response:
         assert response.status == 204
 
 
@@ -120,7 +120,7 @@ with tempfile.TemporaryDirectory() as elsewhere:
     report = subprocess.run(restore, stderr=subprocess.PIPE, text=True)
     assert report.returncode == 0 and "restored the append token devices as devices-" in report.stderr, report.stderr
     write("http://127.0.0.1:8086", old_token, "air,sensor=plain pm25=13.5")
-    urllib.request.urlopen(urls["park"], b'{"pm2_5_atm": 7, "pm2_5_atm_b": 8}', timeout=TIMEOUT_S).close()
+    urllib.request.urlopen(urls["park"], b'{"pm2_5_atm": 7, "pm2_5_atm_b": 8}', timeout=30).close()
     for command in certificates:
         subprocess.run(command, check=True)
 write(f"https://{ADDRESS}", old_token, "air,sensor=pinned pm25=14.5", context=pinned)
