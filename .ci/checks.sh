@@ -467,7 +467,7 @@ packages() {
     packaging/try ${PROGRAM_DIR:+--no-budget}
 }
 
-# Emulation is about 15 times slower. Without the optimisation of CI's build, a query of the guide would miss its deadline.
+# Emulation is at least 15 times slower. Even with the optimisation of CI's build, the guide's edited public page misses its deadline.
 arm() {
     local triple=aarch64-unknown-linux-gnu
     apt_install gcc-aarch64-linux-gnu libc6-dev-arm64-cross qemu-user
