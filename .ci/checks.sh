@@ -384,7 +384,9 @@ monitors() {
 mutants() {
     local results=$scratch/mutants.out caught total
     # Clippy would reject most mutants, and the shared build must not get any.
-    unset RUSTC_WORKSPACE_WRAPPER CARGO_TARGET_DIR CARGO_INCREMENTAL
+    unset RUSTC_WORKSPACE_WRAPPER CARGO_TARGET_DIR
+    # A mutant changes one function, so only its codegen unit needs to be compiled again.
+    unset CARGO_INCREMENTAL CARGO_PROFILE_DEV_CODEGEN_UNITS
     install_tool cargo-mutants from_crates cargo-mutants@27.1.0
     # The codes 2 and 3 report mutants that survived or timed out.
     "$tools/cargo-mutants/bin/cargo-mutants" mutants --package overlay-air-rules --cargo-arg=--lib --output "$scratch" || [[ $? == [23] ]]
