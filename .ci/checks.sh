@@ -472,13 +472,13 @@ packages() {
     packaging/try ${PROGRAM_DIR:+--no-budget}
 }
 
-# Emulation is at least 15 times slower. Even with the optimisation of CI's build, the guide's edited public page misses its deadline.
+# Emulation is at least 15 times slower, so a debug build misses the deadlines of the guide's queries.
 arm() {
     local triple=aarch64-unknown-linux-gnu
     apt_install gcc-aarch64-linux-gnu libc6-dev-arm64-cross qemu-user
     need_standard_library $triple
-    CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER=aarch64-linux-gnu-gcc cross cargo build --config "$PWD/.ci/cargo.toml" --target "$triple"
-    tests/arm.sh "$target/cross/$triple/debug"
+    CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER=aarch64-linux-gnu-gcc cross cargo build --release --target "$triple"
+    tests/arm.sh "$target/cross/$triple/release"
 }
 
 # Checks the one crate that has code for particular systems. Without blake3's assembly, that needs no C compiler for them.

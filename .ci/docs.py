@@ -28,8 +28,7 @@ ROOT = Path(__file__).resolve().parents[1]
 BOOK = ROOT / "docs"
 USER_PAGES = ["*.md", "analyse/*.md", "operate/*.md", "teach/*.md"]
 USER_WORDS_MAX = 44_000
-# Emulation, which tests/arm.sh announces, is about 15 times slower.
-RUN_TIMEOUT_S = 600 if "EMULATED" in os.environ else 120
+RUN_TIMEOUT_S = 120
 # Cargo may have to compile the benchmarks.
 CLONE_TIMEOUT_S = 900
 STOP_TIMEOUT_S = 30

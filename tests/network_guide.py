@@ -1,7 +1,6 @@
 """Checks the result of docs/network.md. `.ci/docs.py` runs it after the page's commands, in their directory."""
 
 import json
-import os
 import re
 import shlex
 import shutil
@@ -20,12 +19,10 @@ from launcher import PROJECT, wait_until
 ADDRESS = "127.0.0.1:60051"
 CA_FILE = ".overlay/tls/ca.crt"
 WORKING = {"library", "park", "clinic", "station", "market"}
-# A public page runs two statements of up to 30 s each. Under the emulation of tests/arm.sh, they can take that long.
-PAGE_TIMEOUT_S = 150 if "EMULATED" in os.environ else 30
 
 
 def get_anonymously(path):
-    with urllib.request.urlopen(f"https://{ADDRESS}{path}", context=ssl.create_default_context(cafile=CA_FILE), timeout=PAGE_TIMEOUT_S) as response:
+    with urllib.request.urlopen(f"https://{ADDRESS}{path}", context=ssl.create_default_context(cafile=CA_FILE), timeout=30) as response:
         return response.read().decode()
 
 
