@@ -79,6 +79,9 @@ fn mistakes_are_undone_restored_and_erased() {
     run(&sandbox, "restore copy --table t --as old", 0, &[]);
     assert_eq!([rows(&sandbox, "SELECT pm FROM old"), rows(&sandbox, ROWS)], ["1", "a2 b2"]);
 
+    // A partition is also an upload until the node has verified its replica, which it does once a second.
+    let uploads = sandbox.config().state_dir.join("nodes/A/uploads");
+    eventually("the uploads are deleted", || (count_parquet_files(&uploads) == 0).then_some(()));
     // Equal rows share a file, and the versions have three different sets of rows.
     assert_eq!(count_parquet_files(&sandbox.config().state_dir), 3);
     for command in ["remove old", "purge old", "purge t"] {
