@@ -99,6 +99,16 @@ def test_rejected_smoke_gives_no_reassurance(node):
     assert "No, for PM2.5." in text and "5% of the values of PM2.5 are missing" in text, text
 
 
+def test_a_site_without_an_accepted_monitor_lacks_a_verdict(node):
+    days = pd.DataFrame({"day": pd.date_range("2022-01-01", "2024-12-31")})
+    monitors = [("a", "a-88101-1", 6), ("a", "a-88502-3", 7), ("b", "b-88502-3", 30)]
+    rows = pd.concat(days.assign(site=site, monitor=monitor, pm25=level) for site, monitor, level in monitors)
+    declare(node, "methods", rows, "--site site --monitor monitor --value pm25 --checked")
+    assert "No, for PM2.5." in report(node, "methods", "2024 --site a")[0]
+    text, _ = report(node, "methods", "2024")
+    assert "Not fully known for PM2.5." in text and "a verdict at 1 site: the rules do not accept" in text, text
+
+
 def test_an_eastern_january_and_a_misspelt_limit(node):
     rows = pd.DataFrame({"time": pd.date_range("2024-01-01", periods=24, freq="h", tz="+09:00"), "pm25": 3})
     declare(node, "tokyo", rows, "--value pm25 --checked --time-zone Asia/Tokyo")

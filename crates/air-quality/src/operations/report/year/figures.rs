@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use overlay_air_rules::annual::Verdict;
 use overlay_air_rules::names::unit_symbol;
 use overlay_air_rules::trend::MonthlyMeans;
 use overlay_core::jurisdiction::Jurisdiction;
@@ -267,11 +268,12 @@ fn compare(
 ) -> Vec<Comparison> {
     let mut groups = BTreeMap::<_, Vec<SiteValue>>::new();
     let rows = statistics.iter().filter(|row| row.parameter == parameter);
-    let with_limits =
-        BTreeSet::from_iter(rows.clone().filter(|row| !row.level_unit.is_empty()).map(|row| &row.site_id));
+    let excluded = Verdict::NotReferenceMethod.name();
+    let judged = rows.clone().filter(|row| !row.level_unit.is_empty() && row.reason != excluded);
+    let judged_sites = BTreeSet::from_iter(judged.map(|row| &row.site_id));
     for row in rows {
         // The site's other monitor gives the verdicts.
-        if row.reason == "not a reference method" && with_limits.contains(&row.site_id) {
+        if row.reason == excluded && judged_sites.contains(&row.site_id) {
             continue;
         }
         let Some(label) = labels.get(&row.site_id) else { continue };
