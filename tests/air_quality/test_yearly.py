@@ -109,6 +109,30 @@ def test_a_site_without_an_accepted_monitor_lacks_a_verdict(node):
     assert "Not fully known for PM2.5." in text and "a verdict at 1 site: the rules do not accept" in text, text
 
 
+def test_a_requested_limit_applies_to_exact_days_in_the_usual_unit(node):
+    hours = pd.DataFrame({"time": pd.date_range("2023-01-01", "2023-12-31 23:00", freq="h")})
+    series = [
+        hours.assign(site="a", parameter="PM10", unit="UG/M3", value=50.9),
+        hours.assign(site="a", parameter="NO2", unit="PPB", value=10),
+        hours[:240].assign(site="b", parameter="NO2", unit="PPB", value=61),
+        hours[240:].assign(site="b", parameter="NO2", unit="PPM", value=0.061),
+        hours[:240].assign(site="c", parameter="NO2", unit="MV", value=1),
+    ]
+    declare(node, "units", pd.concat(series), "--site site --parameter parameter --unit unit --value value --checked")
+    text, _ = report(node, "units", "2023 --parameter pm10 --limit 50")
+    assert "365 days against 0" in text, text
+    text, _ = report(node, "units", "2023 --parameter no2 --limit 60")
+    assert "at b: 365 days against 0 allowed (daily max 1-hour means above 60 ppb)" in text, text
+
+
+def test_sites_outside_the_circle_do_not_choose_the_unit_of_a_limit(node):
+    days = pd.DataFrame({"day": pd.date_range("2023-01-01", "2023-12-31"), "parameter": "NO", "lon": 0, "value": 70})
+    sites = [days.assign(site=site, lat=lat, unit=unit) for site, lat, unit in [("a", 51, "PPB"), ("b", 52, "UG/M3"), ("c", 53, "UG/M3")]]
+    declare(node, "far", pd.concat(sites), "--site site --latitude lat --longitude lon --parameter parameter --unit unit --value value --checked")
+    text, _ = report(node, "far", "2023 --parameter no --limit 80 --near 51,0 --within 5")
+    assert "No, for NO." in text, text
+
+
 def test_an_eastern_january_and_a_misspelt_limit(node):
     rows = pd.DataFrame({"time": pd.date_range("2024-01-01", periods=24, freq="h", tz="+09:00"), "pm25": 3})
     declare(node, "tokyo", rows, "--value pm25 --checked --time-zone Asia/Tokyo")

@@ -138,7 +138,7 @@ pub struct DailyLimit {
     /// The statistic of a day that is compared, or `None` for the parameter's usual one.
     pub statistic: Option<daily::Statistic>,
     /// The exact value above which the limit is exceeded.
-    boundary: f64,
+    pub boundary: f64,
 }
 
 impl DailyLimit {

@@ -6,9 +6,8 @@ use std::collections::BTreeMap;
 use overlay_air_rules::health::CLEAN_AIR;
 use overlay_air_rules::month::Month;
 use overlay_air_rules::neighbours::NEIGHBOURS_MIN;
-use overlay_air_rules::units::convert;
 
-use super::rows::Rows;
+use super::rows::{Rows, factor};
 
 /// The complete days that a month needs. A sampler that runs every sixth day has five.
 const DAYS_MIN: usize = 4;
@@ -120,14 +119,6 @@ impl History {
         }
         months
     }
-}
-
-/// Returns the factor between two units, if there is one.
-fn factor(parameter: &str, from: &str, to: &str, celsius: f64) -> Option<f64> {
-    if from == to {
-        return Some(1.0);
-    }
-    convert(parameter, 1.0, from.parse().ok()?, to.parse().ok()?, Some(celsius)).ok()
 }
 
 /// Returns the means of the months that have 75% of the days of the median month, given their sums and days.

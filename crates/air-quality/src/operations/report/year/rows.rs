@@ -1,12 +1,13 @@
 //! Reads the statistics of a year, and the monthly means up to its end.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use overlay_air_rules::DAY_S;
 use overlay_air_rules::annual::Verdict;
-use overlay_air_rules::limits::DailyLimit;
+use overlay_air_rules::limits::{DailyLimit, reference_celsius};
 use overlay_air_rules::names::unit_symbol;
+use overlay_air_rules::units::convert;
 use overlay_core::Date;
 use serde::Deserialize;
 
@@ -132,16 +133,32 @@ impl<'a> Scope<'a> {
             return Ok(Rows::default());
         }
         let subject = self.subject(&parameters);
+        let months: Vec<MonthRow> = cluster.rows(self.months_sql(&subject)).await?;
+        let unit = self.commonest_unit(&months);
         for limit in &self.request.limits {
-            let counts: Vec<StatisticRow> = cluster.rows(self.days_above_sql(&subject, limit)).await?;
+            let boundary = self.boundary_sql(limit, unit, &months);
+            let counts: Vec<StatisticRow> = cluster.rows(self.days_above_sql(&subject, &boundary)).await?;
             for row in counts {
-                statistics.push(judge_days(row, limit, self.is_over, &statistics));
+                statistics.push(judge_days(row, limit, unit, self.is_over, &statistics));
             }
         }
-        let months = cluster.rows(self.months_sql(&subject)).await?;
         // A day has the status of its first reading, so only the hours show all statuses.
         let hidden_months: Vec<SiteMonth> = cluster.rows(self.hidden_months_sql(&subject)).await?;
         Ok(Rows { statistics, months, hidden_months: BTreeSet::from_iter(hidden_months) })
+    }
+
+    /// Returns the unit of most of the year's days. The limits of the request are in that unit.
+    fn commonest_unit<'m>(&self, months: &'m [MonthRow]) -> &'m str {
+        let radius_km = self.request.near.map(|circle| circle.radius_km);
+        let mut days = BTreeMap::<&str, usize>::new();
+        for row in months {
+            let is_inside = radius_km.is_none() || (row.distance_km.is_some() && row.distance_km <= radius_km);
+            let is_shown = row.is_outdoor || self.request.has_all_sites;
+            if self.days.contains(&row.key.first_day) && is_inside && is_shown {
+                *days.entry(&row.unit).or_default() += row.days;
+            }
+        }
+        days.into_iter().max_by_key(|(_, count)| *count).map_or("", |(unit, _)| unit)
     }
 
     /// Returns the condition for the sites and the parameters. An empty list means all.
@@ -183,13 +200,32 @@ impl<'a> Scope<'a> {
         )
     }
 
-    fn days_above_sql(&self, subject: &str, limit: &DailyLimit) -> String {
+    /// Returns the value above which a day exceeds a limit in `unit`. It is in the day's own unit, or NULL if that cannot
+    /// be converted.
+    fn boundary_sql(&self, limit: &DailyLimit, unit: &str, months: &[MonthRow]) -> String {
+        let celsius = reference_celsius(self.request.jurisdiction());
+        let mut units = BTreeSet::from([unit]);
+        units.extend(months.iter().map(|row| row.unit.as_str()));
+        let mut cases = String::new();
+        for own in units {
+            if let Some(factor) = factor(&self.request.parameter, unit, own, celsius) {
+                cases += &format!(" WHEN {} THEN '{}'::float8", literal(own), limit.boundary * factor);
+            }
+        }
+        format!("CASE coalesce(unit::text, ''){cases} END")
+    }
+
+    /// Returns the query that counts the days above `boundary`. It avoids `value`, which the jurisdiction may truncate.
+    fn days_above_sql(&self, subject: &str, boundary: &str) -> String {
         format!(
-            "SELECT site_id, site_status, parameter, statistic, unit,
-                count(DISTINCT CASE WHEN complete AND value > '{}'::float8 THEN day END) AS value,
+            "SELECT site_id, site_status, parameter, statistic, CASE WHEN boundary IS NULL THEN '{}' END AS reason,
+                count(DISTINCT CASE WHEN complete AND exact > boundary THEN day END) AS value,
                 count(DISTINCT CASE WHEN complete THEN day END)::float8 * 100 / {} AS completeness
-            FROM {} AND {subject} GROUP BY 1, 2, 3, 4, 5",
-            limit.value,
+            FROM (SELECT site_id, site_status, parameter, statistic, day, complete, {boundary} AS boundary,
+                    coalesce(CASE statistic::text WHEN 'mean' THEN mean WHEN 'max 1-hour mean' THEN max_hour END, value) AS exact
+                FROM {} AND {subject}) AS days
+            GROUP BY 1, 2, 3, 4, 5",
+            Verdict::UnknownUnit.name(),
             self.days.end.days() - self.days.start.days(),
             self.days_since(self.days.start)
         )
@@ -218,14 +254,30 @@ impl<'a> Scope<'a> {
     }
 }
 
-/// Completes a count of the days above a limit of the request, which allows none.
-fn judge_days(mut row: StatisticRow, limit: &DailyLimit, is_over: bool, annual: &[StatisticRow]) -> StatisticRow {
+/// Returns the factor between two units, if there is one.
+pub fn factor(parameter: &str, from: &str, to: &str, celsius: f64) -> Option<f64> {
+    if from == to {
+        return Some(1.0);
+    }
+    convert(parameter, 1.0, from.parse().ok()?, to.parse().ok()?, Some(celsius)).ok()
+}
+
+/// Completes a count of the days above a limit of the request, which is in `unit` and allows none.
+fn judge_days(
+    mut row: StatisticRow,
+    limit: &DailyLimit,
+    unit: &str,
+    is_over: bool,
+    annual: &[StatisticRow],
+) -> StatisticRow {
     let rejected = Verdict::HighReadingsRejected.name();
-    row.statistic = format!("daily {}s above {} {}", row.statistic, limit.value, unit_symbol(&row.unit));
+    row.statistic = format!("daily {}s above {} {}", row.statistic, limit.value, unit_symbol(unit));
     row.unit = "days".to_owned();
     row.limit_value = Some(0.0);
     row.limit_name.clone_from(&limit.name);
-    if row.value > row.limit_value {
+    if row.reason == Verdict::UnknownUnit.name() {
+        row.value = None;
+    } else if row.value > row.limit_value {
         row.verdict = "exceeded".to_owned();
     } else if !is_over {
         row.reason = "year not over".to_owned();
