@@ -1,6 +1,7 @@
 //! The statistics of a year, and the verdicts of the [limits](crate::limits) on them.
 //!
-//! A limit is met only by complete years that are over. It is exceeded as soon as no missing value could change that.
+//! A limit is met only by complete years that are over. A count or a ranked value exceeds it as soon as no missing value
+//! could change that.
 
 mod coverage;
 mod figure;
@@ -238,7 +239,12 @@ fn several_years(method: &Method<'_>, last: i32, is_over: bool) -> (Figure, Verd
         let figure = method.figure(year);
         total.samples += figure.samples;
         total.percent += figure.percent / f64::from(*years);
-        if let Some(at_least) = figure.at_least {
+        let mut at_least = figure.at_least;
+        // A mean has no bound of its own, but that of a complete year is final.
+        if figure.is_complete && (is_over || year < last) {
+            at_least = at_least.or(term(method, &figure));
+        }
+        if let Some(at_least) = at_least {
             *total.at_least.get_or_insert(0.0) += at_least / f64::from(*years);
         }
         // The last year decides this: earlier ones must not vouch for a year that was hardly measured.

@@ -175,8 +175,8 @@ fn a_us_sampler_is_judged_by_its_schedule_in_each_quarter() {
 
 #[test]
 fn a_high_mean_of_44_days_counts_in_the_us() {
-    for (count, expected) in [(43, "no UG/M3: incomplete"), (44, "40 UG/M3: exceeded")] {
-        let sparse = case(Us, "PM2.5", "UG/M3").days(-730..0, 40.0).days((0..count).map(|n| n * 8), 40.0);
+    for (count, expected) in [(43, "no UG/M3: incomplete"), (44, "20 UG/M3: exceeded")] {
+        let sparse = case(Us, "PM2.5", "UG/M3").days(-730..0, 10.0).days((0..count).map(|n| n * 8), 40.0);
         assert_eq!(sparse.of_three_years("weighted annual mean"), expected);
     }
 }
@@ -220,6 +220,24 @@ fn a_lower_bound_is_not_called_a_mean() {
         assert_eq!(smoke.of_three_years(P98), shown);
         assert_eq!(smoke.get(&format!("{P98}, 3-year mean")).at_least, at_least);
     }
+}
+
+#[test]
+fn complete_years_can_exceed_a_mean_of_years_without_the_others() {
+    for (days, value, is_over, shown, at_least) in [
+        (-730..0, 13.5, true, "no UG/M3: too few years", None),
+        (-730..0, 13.6, true, "no UG/M3: exceeded", Some(9.1)),
+        (-730..270, 20.0, true, "no UG/M3: exceeded", Some(13.3)),
+        (-365..350, 20.0, false, "no UG/M3: year not over", None),
+    ] {
+        let years = Case { year: 2024, is_over, ..case(Us, "PM2.5", "UG/M3") }.days(days, value);
+        assert_eq!(years.of_three_years("weighted annual mean"), shown);
+        assert_eq!(years.get("weighted annual mean, 3-year mean").at_least, at_least);
+    }
+    // The years are 8.84, 8.84 and 8.94 before Canada rounds them.
+    let canada = case(Canada, "PM2.5", "UG/M3").days(-730..0, 8.8).days(0..365, 8.9);
+    let canada = canada.days((-730..-584).chain(-365..-219), 8.9).days(0..146, 9.0);
+    assert_eq!(canada.of_three_years(MEAN), "8.8 UG/M3: met");
 }
 
 #[test]
