@@ -241,6 +241,23 @@ fn complete_years_can_exceed_a_mean_of_years_without_the_others() {
 }
 
 #[test]
+fn benzene_and_ammonia_have_limits() {
+    for (jurisdiction, parameter, statistic, met, exceeded) in [
+        (Eu, "BENZENE", MEAN, 5.4, 5.5),
+        (Eu2030, "BENZENE", MEAN, 3.44, 3.45),
+        (Uk, "BENZENE", MEAN, 5.4, 5.5),
+        (India, "BENZENE", MEAN, 5.0, 5.1),
+        (India, "NH3", MEAN, 100.0, 100.1),
+        (India, "NH3", P98, 400.0, 400.1),
+    ] {
+        for (value, verdict) in [(met, Verdict::Met), (exceeded, Verdict::Exceeded)] {
+            let year = case(jurisdiction, parameter, "UG/M3").days(0..365, value);
+            assert_eq!(year.get(statistic).verdict, verdict, "{jurisdiction} {parameter} {value}");
+        }
+    }
+}
+
+#[test]
 fn canada_keeps_an_incomplete_year_only_by_its_exceptions() {
     for (parameter, unit, statistic, days, value, expected) in [
         ("PM2.5", "UG/M3", P98, 274, 27.4, None),

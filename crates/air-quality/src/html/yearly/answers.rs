@@ -120,7 +120,7 @@ fn describe_partial_result(pollutant: &Pollutant) -> Option<String> {
         }
     }
     if met.is_empty() && open.is_empty() {
-        return Some(format!("These rules have no limit for {parameter}; --limit sets one."));
+        return Some(format!("Overlay has no limit for {parameter} under these rules; --limit sets one."));
     }
     let count = met.difference(&open).count();
     if count == 0 || open.is_empty() {
