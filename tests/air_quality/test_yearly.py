@@ -90,9 +90,11 @@ def test_rejected_smoke_gives_no_reassurance(node):
     rows = pd.DataFrame({"time": pd.date_range("2023-01-01", "2023-12-31 23:00", freq="h")})
     rows["pm25"] = 4 + np.sin(rows.index)
     rows.loc[rows.time.dt.date.astype(str) == "2023-08-02", "pm25"] = 999.9
-    declare(node, "saturated", rows[14 * 24 :], "--value pm25 --jurisdiction eu")
+    declare(node, "saturated", rows.assign(pm1=rows.pm25)[14 * 24 :], "--value pm25 --value pm1 --jurisdiction eu")
     text, _ = report(node, "saturated")
     assert "Not fully known for PM2.5." in text and "may have been smoke" in text, text
+    text, _ = report(node, "saturated", "--parameter pm1 --limit 50")
+    assert "Not fully known for PM1." in text and "may have been smoke" in text, text
     assert "high readings rejected" in node.run("sql", "SELECT reason FROM saturated_annual", "--format", "csv")
     node.run("flag", "saturated", "--site", "saturated", "--from", "2023-08-02T00:00Z", "--to", "2023-08-02T01:00Z", "--reason", "test")
     text, _ = report(node, "saturated")

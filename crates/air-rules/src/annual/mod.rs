@@ -140,9 +140,11 @@ impl<'a> Monitor<'a> {
         if all.iter().all(|other| other.statistic != mean.statistic) {
             all.insert(0, mean);
         }
+        // A report can add a limit of its own, which must not be met either.
+        let lacks_limits = all.iter().all(|assessment| assessment.verdict == Verdict::NoLimit);
         for assessment in &mut all {
             let may_be_met = matches!(assessment.verdict, Verdict::Met | Verdict::Incomplete | Verdict::TooFewYears);
-            if may_be_met && self.may_lack_smoke(year + 1 - i32::from(assessment.years)..=year) {
+            if (may_be_met || lacks_limits) && self.may_lack_smoke(year + 1 - i32::from(assessment.years)..=year) {
                 assessment.verdict = Verdict::HighReadingsRejected;
             }
         }

@@ -335,6 +335,8 @@ fn a_day_of_rejected_high_particles_leaves_a_limit_open() {
         ("PM10", "UG/M3", 5.0, 0..24, 35.0, Verdict::Met),
         ("PM10", "UG/M3", 50.0, 0..24, 99.0, Verdict::Exceeded),
         ("NO2", "UG/M3", 5.0, 0..24, 99.0, Verdict::Met),
+        ("PM1", "UG/M3", 5.0, 0..24, 35.1, Verdict::HighReadingsRejected),
+        ("PM1", "UG/M3", 5.0, 0..24, 35.0, Verdict::NoLimit),
     ] {
         let mut year = case(Eu, parameter, unit).hours(24..8760, value);
         let start = year.start();

@@ -96,6 +96,14 @@ impl Rows {
     }
 }
 
+impl StatisticRow {
+    /// Returns whether the rules limit the statistic. A mean that they cannot judge has no `limit_value`.
+    fn has_limit(&self) -> bool {
+        let reasons = [Verdict::NoLimit.name(), Verdict::HighReadingsRejected.name()];
+        self.limit_value.is_some() || !reasons.contains(&self.reason.as_str())
+    }
+}
+
 impl MonthRow {
     /// Returns the year of the month.
     pub fn year(&self) -> u16 {
@@ -123,9 +131,9 @@ impl<'a> Scope<'a> {
             parameters.insert(self.request.parameter.clone());
         }
         let mut statistics: Vec<StatisticRow> = cluster.rows(self.statistics_sql(&self.subject(&parameters))).await?;
-        let has_limits = statistics.iter().any(|row| row.reason != "no limit");
+        let has_limits = statistics.iter().any(StatisticRow::has_limit);
         for row in &statistics {
-            if !has_limits || row.reason != "no limit" {
+            if !has_limits || row.has_limit() {
                 parameters.insert(row.parameter.clone());
             }
         }
