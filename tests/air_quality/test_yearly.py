@@ -125,6 +125,8 @@ def test_a_requested_limit_applies_to_exact_days_in_the_usual_unit(node):
     assert "365 days against 0" in text, text
     text, _ = report(node, "units", "2023 --parameter no2 --limit 60")
     assert "at b: 365 days against 0 allowed (daily max 1-hour means above 60 ppb)" in text, text
+    text, _ = report(node, "units", "2023 --parameter no2 --limit 61")
+    assert "above 61 ppb" not in text, text
 
 
 def test_sites_outside_the_circle_do_not_choose_the_unit_of_a_limit(node):
