@@ -127,6 +127,30 @@ def test_a_requested_limit_applies_to_exact_days_in_the_usual_unit(node):
     assert "at b: 365 days against 0 allowed (daily max 1-hour means above 60 ppb)" in text, text
     text, _ = report(node, "units", "2023 --parameter no2 --limit 61")
     assert "above 61 ppb" not in text, text
+    assert "the unit is unknown" in text, text
+
+
+def test_a_change_of_unit_does_not_divide_a_year(node):
+    hours = pd.DataFrame({"time": pd.date_range("2022-01-01", "2023-12-31 23:00", freq="h")})
+    parts = [hours[:11680].assign(unit="PPM", value=0.04), hours[11680:].assign(unit="PPB", value=70)]
+    rows = pd.concat([part.assign(parameter=parameter) for part in parts for parameter in ["NO", "NO2"]])
+    declare(node, "changed", rows, "--parameter parameter --unit unit --value value --checked")
+    statement = """SELECT parameter, year, round(value::numeric, 2)::float8, unit, completeness, verdict FROM changed_annual
+        WHERE statistic = 'annual mean' ORDER BY 1, 2"""
+    expected = ["NO,2022,0.04,PPM,100.0,", "NO,2023,60.0,PPB,100.0,", "NO2,2022,40.0,PPB,100.0,met", "NO2,2023,60.0,PPB,100.0,exceeded"]
+    assert node.run("sql", statement, "--format", "csv").splitlines()[1:] == expected
+
+
+def test_a_network_averages_the_sensors_of_a_site_in_any_units(node):
+    hours = pd.DataFrame({"time": pd.date_range("2023-01-01", "2023-12-31 23:00", freq="h"), "site": "a", "parameter": "NO2"})
+    wave = hours.time.dt.hour - 11.5
+    sensors = [hours.assign(sensor="x", unit="PPB", value=40 + wave), hours.assign(sensor="y", unit="PPM", value=(70 + wave) / 1000)]
+    options = "--site site --monitor sensor --parameter parameter --unit unit --value value --duration 1h"
+    declare(node, "twins", pd.concat(sensors), options)
+    declare(node, "single", sensors[0][:24].assign(site="b"), options)
+    node.run("network", "twins", "--add", "single")
+    statement = "SELECT value, verdict FROM twins_annual WHERE site_id = 'a' AND statistic = 'annual mean'"
+    assert node.run("sql", statement, "--format", "csv").splitlines()[1:] == ["55.0,exceeded"]
 
 
 def test_sites_outside_the_circle_do_not_choose_the_unit_of_a_limit(node):

@@ -1,6 +1,6 @@
 //! Computes `TABLE_annual` from checked and calibrated hours, and from published days.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::{fmt, iter};
@@ -10,7 +10,7 @@ use arrow::datatypes::Schema;
 use datafusion::common::Result;
 use overlay_air_rules::annual::{Assessment, DailyValue, Monitor, Record, is_assessed};
 use overlay_air_rules::checks::Status;
-use overlay_air_rules::daily::{Statistic, hours_min};
+use overlay_air_rules::daily::{Rules, Statistic, hours_min};
 use overlay_air_rules::limits::{Basis, Limits};
 use overlay_air_rules::site_status::SiteStatus;
 use overlay_air_rules::{DAY_S, HOUR_S};
@@ -18,7 +18,7 @@ use overlay_core::Date;
 use overlay_engine::series::reduction::{Arguments, Reduced, Reducer};
 
 use super::averaging::{Daily, column, text_column};
-use super::instruments::{Grid, HOUR_BYTES, Outcome, Site, append, check_series, of_site};
+use super::instruments::{Grid, HOUR_BYTES, Outcome, Site, append, check_series, have_same_unit, of_site_with};
 use super::site_readings::{Series, SiteReader};
 use crate::functions::time_zones::StandardTime;
 use crate::model::network::PinnedNetwork;
@@ -76,8 +76,8 @@ impl Reducer for CheckedYears {
             for parameter in site.parameters() {
                 for instruments in self.monitors(parameter) {
                     let outcomes = outcomes(&site, &instruments, &mut time_zone)?;
-                    for same_unit in outcomes.chunk_by(|a, b| a.series.labels.unit == b.series.labels.unit) {
-                        self.add_years(same_unit, inputs, &mut rows);
+                    for unit in BTreeSet::from_iter(outcomes.chunk_by(have_same_unit).map(|run| unit_of(&run[0]))) {
+                        self.add_years(&self.converted(&outcomes, unit), unit, inputs, &mut rows);
                     }
                 }
             }
@@ -112,18 +112,37 @@ impl CheckedYears {
         monitors.into_values().collect()
     }
 
-    /// Appends the rows of a monitor, given its `outcomes` in one unit. There is at least one.
-    fn add_years<'a>(&'a self, outcomes: &[Outcome<'a>], inputs: &[Arguments], rows: &mut Vec<Row<'a>>) {
+    /// Returns the outcomes that can be converted to `unit`. Only the values that a [`Record`] takes are converted.
+    fn converted<'a>(&self, outcomes: &[Outcome<'a>], unit: &str) -> Vec<Outcome<'a>> {
+        let mut all = Vec::with_capacity(outcomes.len());
+        for run in outcomes.chunk_by(have_same_unit) {
+            let parameter = run[0].series.labels.parameter;
+            let Some(conversion) = self.limits.conversion(parameter, unit_of(&run[0]), unit) else { continue };
+            for outcome in run {
+                let raw = outcome.raw.map(|raw| conversion.apply(raw));
+                let value = outcome.value.map(|value| conversion.apply(value));
+                let channels = outcome.channels.map(|channel| channel.map(|raw| conversion.apply(raw)));
+                all.push(Outcome { raw, value, channels, ..*outcome });
+            }
+        }
+        all
+    }
+
+    /// Appends the rows of a monitor, given at least one outcome, all converted to `unit`.
+    ///
+    /// Rounding depends on the unit, so each year is assessed only in the unit that most of its readings had.
+    fn add_years<'a>(&'a self, outcomes: &[Outcome<'a>], unit: &'a str, inputs: &[Arguments], rows: &mut Vec<Row<'a>>) {
         let series = outcomes[0].series;
         let monitor = Monitor {
             id: series.instrument.unwrap_or_default(),
             parameter: series.labels.parameter,
-            unit: series.labels.unit.unwrap_or_default(),
-            record: self.record(outcomes),
+            unit,
+            record: self.record(outcomes, unit),
         };
         let origins = self.origins(outcomes, inputs);
+        let units = commonest_units(outcomes);
         for (&year, &own) in &origins {
-            if self.year.is_some_and(|only| only != year) {
+            if self.year.is_some_and(|only| only != year) || units.get(&year) != Some(&unit) {
                 continue;
             }
             let is_over = year_of(self.now + own.local - own.utc) > Some(year);
@@ -151,12 +170,12 @@ impl CheckedYears {
     }
 
     /// Returns the hours of `outcomes`, the days that `TABLE_daily` makes of those, and the published days.
-    fn record(&self, outcomes: &[Outcome<'_>]) -> Record {
+    fn record(&self, outcomes: &[Outcome<'_>], unit: &str) -> Record {
         let (hourly, published) = outcomes.split_at(outcomes.partition_point(|it| it.series.labels.daily.is_none()));
         let mut record = Record::default();
         let mut hours = Vec::with_capacity(hourly.len());
         for same_hour in hourly.chunk_by(|a, b| a.window.start == b.window.start) {
-            let outcome = of_site(same_hour);
+            let outcome = of_site_with(same_hour, |_, _| true);
             let hour = outcome.hour();
             if let Some(value) = hour.value {
                 record.add_hour(hour.utc, hour.local, value);
@@ -169,7 +188,7 @@ impl CheckedYears {
         }
         let series = outcomes[0].series;
         let jurisdiction = self.limits.jurisdiction;
-        let rules = series.limits.rules.under(jurisdiction);
+        let rules = Rules::new(series.labels.parameter, unit).under(jurisdiction);
         let daily = Daily { hours_min: None, standard: None, jurisdiction };
         let mut days = Vec::new();
         daily.with_interval(self.reader.tables[series.table].interval_s).add_days(hours, Vec::new(), &rules, &mut days);
@@ -231,15 +250,36 @@ fn are_checked_together<'a>(a: &Series<'a>, b: &Series<'a>) -> bool {
     a.has_same_instrument(b) && a.agency_alternative() == b.agency_alternative() && a.labels.daily == b.labels.daily
 }
 
-/// Returns the outcomes of a monitor by unit, with the hours before the days, and then by time and precedence.
+/// Returns the outcomes of a monitor, with the hours before the days, and then by time and precedence.
 fn outcomes<'a>(site: &Site<'a>, parts: &[&'a [Series<'a>]], time_zone: &mut StandardTime) -> Result<Vec<Outcome<'a>>> {
     let mut all = Vec::new();
     for &part in parts {
         append(&mut all, site.outcomes(&check_series(part, Grid::Clock, i64::MIN, time_zone)?)?);
     }
     all.retain(|outcome| outcome.readings + outcome.flagged > 0);
-    all.sort_by_key(|it| (it.series.labels.unit, it.series.labels.daily.is_some(), it.window.start));
+    all.sort_by_key(|it| (it.series.labels.daily.is_some(), it.window.start));
     Ok(all)
+}
+
+/// Returns the unit in which an outcome was measured, which is empty if there is none.
+fn unit_of<'a>(outcome: &Outcome<'a>) -> &'a str {
+    outcome.series.labels.unit.unwrap_or_default()
+}
+
+/// Returns the unit in which most outcomes of each year were measured.
+fn commonest_units<'a>(outcomes: &[Outcome<'a>]) -> BTreeMap<i32, &'a str> {
+    let mut counts = BTreeMap::<_, usize>::new();
+    for outcome in outcomes {
+        let Some(year) = year_of(outcome.window.local) else { continue };
+        *counts.entry((year, unit_of(outcome))).or_default() += 1;
+    }
+    let mut counts = Vec::from_iter(counts);
+    counts.sort_by_key(|(_, count)| *count);
+    let mut units = BTreeMap::new();
+    for ((year, unit), _) in counts {
+        units.insert(year, unit);
+    }
+    units
 }
 
 /// Adds a daily reading, unless it is longer than a day or has a statistic that no limit uses.

@@ -368,6 +368,19 @@ fn combine<'a>(periods: &[SeriesPeriod<'a, '_>]) -> Outcome<'a> {
 /// Only the [`leading`] source counts, because another may hold the same readings or their means. Its usable
 /// instruments are averaged if they have the unit of the first.
 pub fn of_site<'a>(instruments: &[Outcome<'a>]) -> Outcome<'a> {
+    of_site_with(instruments, have_same_unit)
+}
+
+/// Returns whether two outcomes were measured in the same unit.
+pub fn have_same_unit(a: &Outcome<'_>, b: &Outcome<'_>) -> bool {
+    a.series.labels.unit == b.series.labels.unit
+}
+
+/// Like [`of_site`], but averages the instruments that are comparable with the first.
+pub fn of_site_with<'a>(
+    instruments: &[Outcome<'a>],
+    are_comparable: fn(&Outcome<'_>, &Outcome<'_>) -> bool,
+) -> Outcome<'a> {
     if let [only] = instruments {
         return *only;
     }
@@ -377,7 +390,7 @@ pub fn of_site<'a>(instruments: &[Outcome<'a>]) -> Outcome<'a> {
     let Some(lead) = of_source.clone().find(|outcome| outcome.value.is_some()) else {
         return Outcome { flagged, ..*first };
     };
-    let used = of_source.filter(|it| it.value.is_some() && it.series.labels.unit == lead.series.labels.unit);
+    let used = of_source.filter(|it| it.value.is_some() && are_comparable(it, lead));
     let rules = &lead.series.limits.rules;
     Outcome {
         status: used.clone().map(|outcome| outcome.status).min().unwrap_or(Status::Ok),

@@ -116,7 +116,7 @@ impl<'a> Monitor<'a> {
         let mut mean = self.mean(limits, year);
         let mut all = Vec::new();
         for limit in limits.of(self.parameter, year) {
-            match limits.conversion(limit, self.unit) {
+            match limits.conversion(self.parameter, self.unit, &limit.unit) {
                 Some(conversion) if !is_excluded => {
                     let method = Method { jurisdiction, limit, conversion, record: &self.record };
                     let (figure, value, verdict) = one_year(&method, year, is_over);
@@ -162,7 +162,8 @@ impl<'a> Monitor<'a> {
     /// Returns the annual mean without a limit, if possible in the unit of the parameter's limits.
     fn mean(&self, limits: &'a Limits, year: i32) -> Assessment<'a> {
         let mut others = limits.all().iter().filter(|limit| limit.parameter == self.parameter);
-        let converted = others.find_map(|limit| Some((limit.unit.as_str(), limits.conversion(limit, self.unit)?)));
+        let converted = others
+            .find_map(|limit| Some((limit.unit.as_str(), limits.conversion(self.parameter, self.unit, &limit.unit)?)));
         let (unit, conversion) = converted.unwrap_or((self.unit, Conversion::NONE));
         let limit = &Limit {
             parameter: self.parameter.to_owned(),

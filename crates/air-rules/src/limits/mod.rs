@@ -23,9 +23,9 @@ pub struct Limits {
     all: Vec<Limit>,
 }
 
-/// The conversion of readings to the unit of a limit.
+/// The conversion of readings to another unit.
 #[derive(Clone, Copy)]
-pub(crate) struct Conversion {
+pub struct Conversion {
     factor: f64,
     offset: f64,
 }
@@ -68,7 +68,7 @@ impl Limits {
         for limit in self.of(parameter, year) {
             let is_ranked = matches!(limit.statistic, Statistic::Highest(_) | Statistic::Percentile(_));
             if (is_ranked || limit.statistic.is_count())
-                && let Some(conversion) = self.conversion(limit, unit)
+                && let Some(conversion) = self.conversion(parameter, unit, &limit.unit)
             {
                 let exceeded_from = limit.rounding.map(|rounding| rounding.lowest_above(limit.level));
                 let boundary = exceeded_from.map_or(limit.level + TOLERANCE, |from| from - TOLERANCE);
@@ -85,16 +85,16 @@ impl Limits {
         levels
     }
 
-    /// Returns the conversion from `unit` to that of `limit`, if there is one.
-    pub(crate) fn conversion(&self, limit: &Limit, unit: &str) -> Option<Conversion> {
-        if unit == limit.unit {
+    /// Returns the conversion of a parameter between two units, if there is one. Gases have the [`reference_celsius`].
+    pub fn conversion(&self, parameter: &str, from: &str, to: &str) -> Option<Conversion> {
+        if from == to {
             return Some(Conversion::NONE);
         }
-        if let Some(offset) = convert_unit(0.0, unit, &limit.unit) {
-            return Some(Conversion { factor: convert_unit(1.0, unit, &limit.unit)? - offset, offset });
+        if let Some(offset) = convert_unit(0.0, from, to) {
+            return Some(Conversion { factor: convert_unit(1.0, from, to)? - offset, offset });
         }
         let celsius = reference_celsius(self.jurisdiction);
-        let factor = convert(&limit.parameter, 1.0, unit.parse().ok()?, limit.unit.parse().ok()?, Some(celsius));
+        let factor = convert(parameter, 1.0, from.parse().ok()?, to.parse().ok()?, Some(celsius));
         Some(Conversion { factor: factor.ok()?, offset: 0.0 })
     }
 }
@@ -109,8 +109,9 @@ pub fn reference_celsius(jurisdiction: Jurisdiction) -> f64 {
 }
 
 impl Conversion {
-    pub const NONE: Conversion = Conversion { factor: 1.0, offset: 0.0 };
+    pub(crate) const NONE: Conversion = Conversion { factor: 1.0, offset: 0.0 };
 
+    /// Converts a reading.
     pub fn apply(self, value: f64) -> f64 {
         value * self.factor + self.offset
     }

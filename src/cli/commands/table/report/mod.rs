@@ -49,7 +49,7 @@ pub struct ReportArgs {
     /// Greatest distance from --near, in kilometres or with a unit, such as 500m or 10mi
     #[arg(long, value_name = "DISTANCE", requires = "near")]
     within: Option<String>,
-    /// A limit for daily values, in their unit; can be repeated [default: those of the jurisdiction, and for a month also WHO's]
+    /// A limit for daily values, in their commonest unit; can be repeated [default: those of the jurisdiction, and for a month also WHO's]
     #[arg(long = "limit", value_name = "[NAME=]NUMBER", allow_negative_numbers = true)]
     limits: Vec<DailyLimit>,
     /// The heading of the page
