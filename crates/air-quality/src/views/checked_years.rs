@@ -1,5 +1,6 @@
 //! Computes `TABLE_annual` from checked and calibrated hours, and from published days.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -10,7 +11,7 @@ use arrow::datatypes::Schema;
 use datafusion::common::Result;
 use overlay_air_rules::annual::{Assessment, DailyValue, Monitor, Record, is_assessed};
 use overlay_air_rules::checks::Status;
-use overlay_air_rules::daily::{Rules, Statistic, hours_min};
+use overlay_air_rules::daily::{Statistic, hours_min};
 use overlay_air_rules::limits::{Basis, Limits};
 use overlay_air_rules::site_status::SiteStatus;
 use overlay_air_rules::{DAY_S, HOUR_S};
@@ -113,7 +114,10 @@ impl CheckedYears {
     }
 
     /// Returns the outcomes that can be converted to `unit`. Only the values that a [`Record`] takes are converted.
-    fn converted<'a>(&self, outcomes: &[Outcome<'a>], unit: &str) -> Vec<Outcome<'a>> {
+    fn converted<'a, 'b>(&self, outcomes: &'b [Outcome<'a>], unit: &str) -> Cow<'b, [Outcome<'a>]> {
+        if outcomes.iter().all(|outcome| unit_of(outcome) == unit) {
+            return Cow::Borrowed(outcomes);
+        }
         let mut all = Vec::with_capacity(outcomes.len());
         for run in outcomes.chunk_by(have_same_unit) {
             let parameter = run[0].series.labels.parameter;
@@ -125,19 +129,19 @@ impl CheckedYears {
                 all.push(Outcome { raw, value, channels, ..*outcome });
             }
         }
-        all
+        Cow::Owned(all)
     }
 
-    /// Appends the rows of a monitor, given at least one outcome, all converted to `unit`.
+    /// Appends the rows of a monitor, given its `outcomes` converted to `unit`.
     ///
     /// Rounding depends on the unit, so each year is assessed only in the unit that most of its readings had.
     fn add_years<'a>(&'a self, outcomes: &[Outcome<'a>], unit: &'a str, inputs: &[Arguments], rows: &mut Vec<Row<'a>>) {
-        let series = outcomes[0].series;
+        let Some(&Outcome { series, .. }) = outcomes.iter().find(|outcome| unit_of(outcome) == unit) else { return };
         let monitor = Monitor {
             id: series.instrument.unwrap_or_default(),
             parameter: series.labels.parameter,
             unit,
-            record: self.record(outcomes, unit),
+            record: self.record(outcomes, series),
         };
         let origins = self.origins(outcomes, inputs);
         let units = commonest_units(outcomes);
@@ -169,8 +173,9 @@ impl CheckedYears {
         origins
     }
 
-    /// Returns the hours of `outcomes`, the days that `TABLE_daily` makes of those, and the published days.
-    fn record(&self, outcomes: &[Outcome<'_>], unit: &str) -> Record {
+    /// Returns the hours of `outcomes`, the days that `TABLE_daily` makes of those, and the published days. The
+    /// rules for a day are those of `series`.
+    fn record(&self, outcomes: &[Outcome<'_>], series: &Series<'_>) -> Record {
         let (hourly, published) = outcomes.split_at(outcomes.partition_point(|it| it.series.labels.daily.is_none()));
         let mut record = Record::default();
         let mut hours = Vec::with_capacity(hourly.len());
@@ -186,9 +191,8 @@ impl CheckedYears {
             }
             hours.push(hour);
         }
-        let series = outcomes[0].series;
         let jurisdiction = self.limits.jurisdiction;
-        let rules = Rules::new(series.labels.parameter, unit).under(jurisdiction);
+        let rules = series.limits.rules.under(jurisdiction);
         let daily = Daily { hours_min: None, standard: None, jurisdiction };
         let mut days = Vec::new();
         daily.with_interval(self.reader.tables[series.table].interval_s).add_days(hours, Vec::new(), &rules, &mut days);
