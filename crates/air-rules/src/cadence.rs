@@ -283,6 +283,42 @@ mod tests {
     }
 
     #[test]
+    fn an_hour_has_the_same_gaps_as_one_reading_and_as_many() {
+        // Single readings have no spacing if the summary of their hour omits gaps, as in the last two patterns.
+        for (pattern, has_spacing) in [
+            (&[120][..], true),
+            (&[118, 121, 123], true),
+            (&[118, 121, 240, 123], true),
+            (&[60, 60, 120], true),
+            (&[60, 62, 120], true),
+            (&[10, 11, 12], true),
+            (&[3, 117, 2, 119], false),
+            (&[50, 100, 150, 100, 145], false),
+        ] {
+            let mut seconds = vec![0];
+            for gap in pattern.iter().cycle().take(1200) {
+                seconds.push(seconds[seconds.len() - 1] + gap);
+            }
+            let mut of_one = Cadence::default();
+            let mut of_many = Cadence::default();
+            for hour in seconds.chunk_by(|a, b| a / HOUR_S == b / HOUR_S).take(3) {
+                let start = hour[0] - hour[0] % HOUR_S;
+                let mut encoded = Vec::new();
+                second_set::encode(hour[0], hour, &mut encoded);
+                let one = Reading { count: hour.len() as u32, seconds: &encoded, ..Reading::new(hour[0], 1.0) };
+                let many = Vec::from_iter(hour.iter().map(|second| Reading::new(*second, 1.0)));
+                let spacings = [of_one.add_hour(start, &[one]), of_many.add_hour(start, &many)];
+
+                let gap_min_s = *pattern.iter().min().unwrap() as i16;
+                let exact = Some((hour.len() as u32, gap_min_s));
+                let expected = [exact, exact.filter(|_| has_spacing)];
+                assert_eq!(spacings.map(|it| Some((it?.times, it?.gap_min_s))), expected, "{pattern:?}");
+                assert_eq!(format!("{:?}", of_one.hours), format!("{:?}", of_many.hours), "{pattern:?}");
+            }
+        }
+    }
+
+    #[test]
     fn three_even_hours_replace_the_median() {
         for (last, expected) in [(125, 29), (126, 120)] {
             let mut cadence = Cadence::default();

@@ -229,6 +229,8 @@ fn complete_years_can_exceed_a_mean_of_years_without_the_others() {
         (-730..0, 13.6, true, "no UG/M3: exceeded", Some(9.1)),
         (-730..270, 20.0, true, "no UG/M3: exceeded", Some(13.3)),
         (-365..350, 20.0, false, "no UG/M3: year not over", None),
+        (-365..350, 20.0, true, "no UG/M3: exceeded", Some(13.3)),
+        (-730..100, 20.0, false, "no UG/M3: exceeded", Some(13.3)),
     ] {
         let years = Case { year: 2024, is_over, ..case(Us, "PM2.5", "UG/M3") }.days(days, value);
         assert_eq!(years.of_three_years("weighted annual mean"), shown);
