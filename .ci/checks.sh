@@ -464,10 +464,10 @@ containers() {
 
 packages() {
     command -v debootstrap >/dev/null || apt_install debootstrap
-    # The release workflow recompresses the wheel, and does not compile with Clippy.
+    # The release workflow recompresses the wheel, and compiles with neither Clippy nor the flags of cargo.toml.
     command -v advzip >/dev/null || apt_install advancecomp
     unset RUSTC_WORKSPACE_WRAPPER
-    packaging/make ${PROGRAM_DIR:+"$PROGRAM_DIR"}
+    with RUSTFLAGS= packaging/make ${PROGRAM_DIR:+"$PROGRAM_DIR"}
     # The budgets of size and time apply only to the build that is released.
     packaging/try ${PROGRAM_DIR:+--no-budget}
 }
