@@ -1,0 +1,16 @@
+/*
+ * Sorts some functions of `overlay` by name, so that the instances of a generic function are adjacent and compress well.
+ *
+ * Only code that rarely runs, or that runs for a whole batch, may be listed. The rest keeps the compiler's order, in which a
+ * function is near its callers. docs/design/component_benchmarks.md has the measurements.
+ */
+SECTIONS {
+    .text.sorted : {
+        *(SORT_BY_NAME(.text.*Debug*))
+        *(SORT_BY_NAME(.text.*sqlparser*))
+        *(SORT_BY_NAME(.text.*5slice4sort*))
+        *(SORT_BY_NAME(.text.*arrow_*))
+        *(SORT_BY_NAME(.text.*datafusion_functions*))
+        *(SORT_BY_NAME(.text.*parquet*))
+    }
+} INSERT AFTER .text;
