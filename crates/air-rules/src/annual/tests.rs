@@ -169,8 +169,8 @@ fn a_us_sampler_is_judged_by_its_schedule_in_each_quarter() {
     assert_eq!((mean.value, mean.samples, mean.completeness, mean.is_complete), (Some(6.0), 76, 100.0, true));
     assert!(!case(Eu, "PM2.5", "UG/M3").days((0..365).step_by(3), 1.0).get(MEAN).is_complete);
     let pm10 = case(Us, "PM10", "UG/M3").days((-729..365).step_by(3), 154.9).days(90..91, 155.0);
-    assert_eq!(pm10.of_three_years("estimated daily means above 150"), "1 days: met");
-    assert_eq!(pm10.days(0..1, 155.0).of_three_years("estimated daily means above 150"), "2 days: exceeded");
+    assert_eq!(pm10.of_three_years("estimated number of daily means above 150"), "1 days: met");
+    assert_eq!(pm10.days(0..1, 155.0).of_three_years("estimated number of daily means above 150"), "2 days: exceeded");
 }
 
 #[test]

@@ -98,7 +98,7 @@ impl Limit {
             Statistic::Highest(rank) => format!("{} highest of {basis}s", ordinal(rank.into())),
             Statistic::Percentile(share) => format!("{} percentile of {basis}s", ordinal(f64::from(share) / 100.0)),
             Statistic::Count => format!("{basis}s above {}", self.level),
-            Statistic::EstimatedCount => format!("estimated {basis}s above {}", self.level),
+            Statistic::EstimatedCount => format!("estimated number of {basis}s above {}", self.level),
             Statistic::ConsecutiveCount => format!("consecutive {basis}s above {}", self.level),
             Statistic::Aot40 => "AOT40".to_owned(),
         }

@@ -87,7 +87,11 @@ fn describe_excess(parameter: &str, comparison: &Comparison, outcome: Outcome) -
                 "{parameter} was above the {limit_name} at {place}: {figures}. That limit applies to several years together."
             )
         }
-        _ => format!("{parameter} was above the {limit_name} at {place}: {figures}. No verdict: {}.", worst.reason),
+        _ => format!(
+            "{parameter} was above the {limit_name} at {place}: {figures}, from {} of the data. No verdict: {}.",
+            percentage(worst.completeness),
+            worst.reason
+        ),
     })
 }
 
@@ -98,13 +102,18 @@ fn describe_single_year(parameter: &str, comparison: &Comparison) -> Option<Stri
         return None;
     }
     Some(format!(
-        "In this year alone, {parameter} reached {} against {} allowed ({}), at {}, which has {}% of the data.",
+        "In this year alone, {parameter} reached {} against {} allowed ({}), at {}, which has {} of the data.",
         amount(worst.value, &comparison.unit),
         number(comparison.limit),
         comparison.statistic,
         worst.label,
-        worst.completeness.floor()
+        percentage(worst.completeness)
     ))
+}
+
+/// Formats a completeness in percent. It is rounded down, because a gap must not look smaller than it is.
+fn percentage(completeness: f64) -> String {
+    if completeness < 1.0 { "under 1%".to_owned() } else { format!("{}%", completeness.floor()) }
 }
 
 /// Says what is known about a pollutant that has no limit, or lacks some verdicts.
@@ -312,6 +321,23 @@ pub fn amount(value: Option<f64>, unit: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_value_without_a_verdict_is_stated_with_its_share_of_the_data() {
+        for (completeness, share) in [(0.8, "under 1%"), (1.0, "1%"), (74.9, "74%")] {
+            let site = SiteValue {
+                label: "a".to_owned(),
+                value: Some(30.0),
+                is_lower_bound: false,
+                completeness,
+                outcome: Outcome::Above,
+                reason: "incomplete".to_owned(),
+            };
+            let comparison = Comparison { sites: vec![site], ..Comparison::default() };
+            let sentence = describe_excess("PM10", &comparison, Outcome::Above).unwrap();
+            assert!(sentence.ends_with(&format!(", from {share} of the data. No verdict: incomplete.")), "{sentence}");
+        }
+    }
 
     #[test]
     fn says_no_only_if_every_site_has_met_every_limit() {
