@@ -98,7 +98,7 @@ const CALIBRATE_EXAMPLES: &str = "Examples:
   overlay calibrate air                  # list the calibrations";
 
 const REPORT_EXAMPLES: &str = "Examples:
-  overlay report air                     # the last complete month
+  overlay report air                     # the last past month
   overlay report air --year              # limits, trends and sources
   overlay report air --month 2026-12 -o report.html --title 'Air in Springfield'
   overlay report air --near 38.57,-121.49 --within 25km
