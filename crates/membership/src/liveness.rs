@@ -157,6 +157,11 @@ impl Membership {
         self.lock().liveness.unlinked_members((self.clock)())
     }
 
+    /// Returns the members that probes report as suspect or down.
+    pub fn suspected_members(&self) -> BTreeSet<NodeId> {
+        self.lock().liveness.suspected_since.keys().cloned().collect()
+    }
+
     /// Returns a member's liveness and the time it has spent in that state.
     pub fn liveness(&self, id: &NodeId) -> Option<(Liveness, Duration)> {
         let now = (self.clock)();

@@ -137,6 +137,7 @@ pub async fn run_adoption(adopted_links: Weak<AdoptedLinks>, membership: Arc<Mem
         timer.tick().await;
         let Some(adopted_links) = adopted_links.upgrade() else { return };
         adoption.set_candidates(adoption_candidates(&membership), clock());
+        adoption.set_suspected(membership.suspected_members());
         if let Some(peer) = adoption.adopted().cloned()
             && !adopted_links.has_adopted(&peer)
         {

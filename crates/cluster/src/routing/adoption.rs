@@ -2,7 +2,9 @@
 //! needed.
 //!
 //! A node *adopts* a link after [`LEADER_TIMEOUT`] without contact to the Leader, or after [`ISOLATION_TIMEOUT`]
-//! without any link. It tries the Leader first and then the other candidates in order.
+//! without any link. It tries the Leader first and then the other candidates in order, but leaves those that do not
+//! respond to probes until last. In a network split, each of those costs a connection timeout, and queries wait only a
+//! few seconds for a node that is cut off.
 //!
 //! A candidate accepts the link if it can connect the requester to the Leader or to a node that is about to take over.
 //! Specifically, the candidate must be, or have a route to, a node that precedes the requester in the
@@ -21,6 +23,7 @@
 //! no node depends on it, or a path of configured links exists. The check for such a path ignores adopted links, so
 //! closing one cannot change the result of that check on any node.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use overlay_core::NodeId;
@@ -66,8 +69,10 @@ pub enum AdoptionStep {
 pub struct Adoption {
     /// The nodes to try, in order, starting with the Leader.
     candidates: Vec<NodeId>,
-    /// The index of the next candidate.
-    next_candidate: usize,
+    /// The candidates that have been tried in the current round.
+    tried: BTreeSet<NodeId>,
+    /// The members that do not respond to probes.
+    suspected: BTreeSet<NodeId>,
     /// The earliest time of the next attempt.
     not_before: Moment,
     backoff: Duration,
@@ -86,7 +91,8 @@ impl Adoption {
     pub fn new(candidates: Vec<NodeId>, now: Moment) -> Adoption {
         Adoption {
             candidates,
-            next_candidate: 0,
+            tried: BTreeSet::new(),
+            suspected: BTreeSet::new(),
             not_before: now,
             backoff: BACKOFF_MIN,
             last_contact_at: now,
@@ -99,8 +105,16 @@ impl Adoption {
     /// Replaces the candidates after a topology change. If they differ, a new round starts without delay.
     pub fn set_candidates(&mut self, candidates: Vec<NodeId>, now: Moment) {
         if self.candidates != candidates {
-            (self.candidates, self.next_candidate, self.not_before, self.backoff) = (candidates, 0, now, BACKOFF_MIN);
+            self.candidates = candidates;
+            self.tried.clear();
+            self.not_before = now;
+            self.backoff = BACKOFF_MIN;
         }
+    }
+
+    /// Sets the members that do not respond to probes.
+    pub fn set_suspected(&mut self, suspected: BTreeSet<NodeId>) {
+        self.suspected = suspected;
     }
 
     /// Returns the next action. Call this several times per second.
@@ -125,9 +139,9 @@ impl Adoption {
             return AdoptionStep::Wait;
         };
         if is_cut_off {
-            self.skip_candidate(now);
+            self.skip_candidate(&node, now);
         } else {
-            self.next_candidate = 0;
+            self.tried.clear();
         }
         self.adopted_link = None;
         AdoptionStep::Release { node, reason }
@@ -137,7 +151,7 @@ impl Adoption {
     pub fn on_link_closed(&mut self, node: &NodeId, now: Moment) {
         if self.adopted_link.as_ref().is_some_and(|(adopted, _)| adopted == node) {
             self.adopted_link = None;
-            self.skip_candidate(now);
+            self.skip_candidate(node, now);
         }
     }
 
@@ -147,16 +161,21 @@ impl Adoption {
     }
 
     fn adopt_next(&mut self, now: Moment) -> AdoptionStep {
-        let Some(node) = self.candidates.get(self.next_candidate).cloned() else { return AdoptionStep::Wait };
+        let next = self.untried().min_by_key(|node| self.suspected.contains(*node));
+        let Some(node) = next.cloned() else { return AdoptionStep::Wait };
         self.adopted_link = Some((node.clone(), now));
         AdoptionStep::Adopt(node)
     }
 
-    /// Advances to the next candidate, and backs off after the last one.
-    fn skip_candidate(&mut self, now: Moment) {
-        self.next_candidate += 1;
-        if self.next_candidate >= self.candidates.len() {
-            self.next_candidate = 0;
+    fn untried(&self) -> impl Iterator<Item = &NodeId> {
+        self.candidates.iter().filter(|node| !self.tried.contains(*node))
+    }
+
+    /// Excludes `node` from the rest of the round, and backs off if it was the last candidate.
+    fn skip_candidate(&mut self, node: &NodeId, now: Moment) {
+        self.tried.insert(node.clone());
+        if self.untried().next().is_none() {
+            self.tried.clear();
             self.not_before = now + self.backoff;
             self.backoff = (self.backoff * 2).min(BACKOFF_MAX);
         }

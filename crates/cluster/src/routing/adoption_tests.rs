@@ -86,6 +86,19 @@ fn tries_next_candidate_and_backs_off_exponentially() {
 }
 
 #[test]
+fn tries_suspected_candidates_last() {
+    let mut adoption = Adoption::new(["A", "D", "E", "F"].map(NodeId::from).into(), at(0));
+    // The suspicions change during the round, which still tries every candidate once.
+    for (suspected, expected) in [("A D", "E"), ("A D F", "A"), ("A D", "F"), ("A D", "D")] {
+        adoption.set_suspected(suspected.split(' ').map(NodeId::from).collect());
+        assert_eq!(adoption.step(at(3_000), contact(0, false)), AdoptionStep::Adopt(expected.into()));
+        adoption.on_link_closed(&expected.into(), at(3_000));
+    }
+    assert_eq!(adoption.step(at(3_750), contact(0, false)), AdoptionStep::Wait);
+    assert_eq!(adoption.step(at(4_000), contact(0, false)), AdoptionStep::Adopt("E".into()));
+}
+
+#[test]
 fn adopts_no_link_without_candidates() {
     let mut adoption = Adoption::new(Vec::new(), at(0));
     assert_eq!(
