@@ -123,8 +123,10 @@ impl Adoption {
         self.isolated_since = if contact.is_isolated { self.isolated_since.or(Some(now)) } else { None };
         let is_isolated = self.isolated_since.is_some_and(|since| now.since(since) >= ISOLATION_TIMEOUT);
         let is_cut_off = is_isolated || now.since(self.last_contact_at) >= LEADER_TIMEOUT;
-        self.configured_path_since =
-            if contact.has_configured_path { self.configured_path_since.or(Some(now)) } else { None };
+        // A path that drops packets is still announced until the calls on it time out.
+        let is_path_silent = is_cut_off && contact.last_contact_at.is_some();
+        let has_path = contact.has_configured_path && !is_path_silent;
+        self.configured_path_since = if has_path { self.configured_path_since.or(Some(now)) } else { None };
         let Some((node, since)) = self.adopted_link.clone() else {
             return if is_cut_off && now >= self.not_before { self.adopt_next(now) } else { AdoptionStep::Wait };
         };

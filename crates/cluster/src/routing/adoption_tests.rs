@@ -45,6 +45,17 @@ fn adopts_leader_after_three_seconds_without_contact() {
 }
 
 #[test]
+fn keeps_adopted_link_while_silent_path_is_still_announced() {
+    let mut adoption = Adoption::new(vec!["E".into()], at(0));
+    assert_eq!(adoption.step(at(0), contact(0, true)), AdoptionStep::Wait);
+    assert_eq!(adoption.step(at(13_000), contact(10_000, true)), AdoptionStep::Adopt("E".into()));
+    assert_eq!(adoption.step(at(13_250), contact(13_200, true)), AdoptionStep::Wait);
+    assert_eq!(adoption.step(at(18_000), contact(17_900, true)), AdoptionStep::Wait);
+    let reason = "configured links reach the Leader again";
+    assert_eq!(adoption.step(at(18_250), contact(17_900, true)), AdoptionStep::Release { node: "E".into(), reason });
+}
+
+#[test]
 fn isolated_node_adopts_after_one_second() {
     let mut adoption = Adoption::new(vec!["A".into()], at(0));
     let isolated = |last_contact_ms| LeaderContact { is_isolated: true, ..contact(last_contact_ms, false) };
