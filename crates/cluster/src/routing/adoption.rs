@@ -106,9 +106,7 @@ impl Adoption {
     pub fn set_candidates(&mut self, candidates: Vec<NodeId>, now: Moment) {
         if self.candidates != candidates {
             self.candidates = candidates;
-            self.tried.clear();
-            self.not_before = now;
-            self.backoff = BACKOFF_MIN;
+            self.restart_search(now);
         }
     }
 
@@ -128,7 +126,11 @@ impl Adoption {
         let has_path = contact.has_configured_path && !is_path_silent;
         self.configured_path_since = if has_path { self.configured_path_since.or(Some(now)) } else { None };
         let Some((node, since)) = self.adopted_link.clone() else {
-            return if is_cut_off && now >= self.not_before { self.adopt_next(now) } else { AdoptionStep::Wait };
+            if !is_cut_off {
+                self.restart_search(now);
+                return AdoptionStep::Wait;
+            }
+            return if now >= self.not_before { self.adopt_next(now) } else { AdoptionStep::Wait };
         };
         if !is_cut_off {
             self.backoff = BACKOFF_MIN;
@@ -143,7 +145,7 @@ impl Adoption {
         if is_cut_off {
             self.skip_candidate(&node, now);
         } else {
-            self.tried.clear();
+            self.restart_search(now);
         }
         self.adopted_link = None;
         AdoptionStep::Release { node, reason }
@@ -167,6 +169,13 @@ impl Adoption {
         let Some(node) = next.cloned() else { return AdoptionStep::Wait };
         self.adopted_link = Some((node.clone(), now));
         AdoptionStep::Adopt(node)
+    }
+
+    /// Forgets earlier attempts, so that the next search starts with the best candidate and without delay.
+    fn restart_search(&mut self, now: Moment) {
+        self.tried.clear();
+        self.not_before = now;
+        self.backoff = BACKOFF_MIN;
     }
 
     fn untried(&self) -> impl Iterator<Item = &NodeId> {

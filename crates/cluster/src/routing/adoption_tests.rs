@@ -110,6 +110,15 @@ fn tries_suspected_candidates_last() {
 }
 
 #[test]
+fn each_outage_starts_a_new_round() {
+    let mut adoption = Adoption::new(vec!["A".into(), "C".into()], at(0));
+    assert_eq!(adoption.step(at(3_000), contact(0, false)), AdoptionStep::Adopt("A".into()));
+    adoption.on_link_closed(&"A".into(), at(3_100));
+    assert_eq!(adoption.step(at(3_250), contact(3_200, true)), AdoptionStep::Wait);
+    assert_eq!(adoption.step(at(63_000), contact(60_000, false)), AdoptionStep::Adopt("A".into()));
+}
+
+#[test]
 fn adopts_no_link_without_candidates() {
     let mut adoption = Adoption::new(Vec::new(), at(0));
     assert_eq!(
