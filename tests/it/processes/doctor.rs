@@ -101,6 +101,18 @@ fn detects_port_in_use() {
 }
 
 #[test]
+fn killed_node_with_port_zero_does_not_need_its_last_port() {
+    let sandbox = TestSandbox::with_data("embedded.json");
+    let _node = sandbox.start(&["node", "--id", "A"]);
+    sandbox.wait_until_ready();
+    let address = sandbox.address("A");
+    sandbox.kill("A");
+    // If this fails, another program has the port already, which serves as well.
+    let _listener = TcpListener::bind(address);
+    check_doctor(&sandbox, 0, &[("ok", "A is not running; it will use any free port")]);
+}
+
+#[test]
 fn detects_configuration_mismatch_by_key() {
     let port = free_port();
     let sandbox =

@@ -133,9 +133,10 @@ fn check_port(target: &Target, probe: &Probe) -> Finding {
     let id = &probe.id;
     let is_running = state_dir::is_locked(&target.config, id);
     let pid = state_dir::local_pid(&target.config, id).map(|pid| format!(", pid {pid}")).unwrap_or_default();
-    let Some(address) = &probe.address else {
+    if matches!(probe.outcome, ProbeOutcome::NoAddress) {
         return Finding::ok(format!("{id} is not running; it will use any free port on {}", probe.host));
-    };
+    }
+    let address = probe.address.as_deref().unwrap_or_default();
     let port_number = address.rsplit(':').next().unwrap_or_default();
     let command = shell::find_listener(port_number);
     let hint = format!("find the program with `{command}`, or change processes.{id}.port on every host");

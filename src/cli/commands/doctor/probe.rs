@@ -7,6 +7,7 @@ use overlay_config::Config;
 use overlay_core::NodeId;
 use overlay_core::api::status::NodeStatus;
 use overlay_host::os;
+use overlay_runtime::state_dir;
 use overlay_transport::connector::dial;
 use overlay_transport::grpc_status::micros;
 
@@ -24,7 +25,7 @@ const SETTLE_DELAY: Duration = Duration::from_millis(1500);
 pub struct Probe {
     pub id: NodeId,
     pub host: String,
-    /// `None` if the node is configured with port 0 and is not running on this host.
+    /// For port 0, the last address that the node published on this host, if any.
     pub address: Option<String>,
     /// Whether the node's address belongs to this host.
     pub is_local: bool,
@@ -44,7 +45,7 @@ pub enum ProbeOutcome {
     Unreachable(String),
     /// The port is open, but the program behind it is not an Overlay node.
     NotANode(String),
-    /// The node has no known address.
+    /// The node is configured with port 0 and is not running on this host.
     NoAddress,
 }
 
@@ -126,15 +127,18 @@ fn has_all_links(config: &Config, probes: &[Probe]) -> bool {
 }
 
 async fn probe_node(target: &Target, id: &NodeId, local_ids: &[NodeId]) -> Probe {
-    let host = target.config.process(id).map(|process| process.host.clone()).unwrap_or_default();
+    let process = target.config.process(id);
+    let host = process.map(|process| process.host.clone()).unwrap_or_default();
+    // A node that was killed leaves its address behind, and any program may have been given that port since.
+    let is_stale = process.is_some_and(|process| process.port == 0) && !state_dir::is_locked(&target.config, id);
     let address = target.address(id).ok();
     let outcome = match &address {
-        None => ProbeOutcome::NoAddress,
-        Some(address) => {
+        Some(address) if !is_stale => {
             let reason = format!("no response within {} s", PROBE_TIMEOUT.as_secs());
             let outcome = tokio::time::timeout(PROBE_TIMEOUT, probe_address(target, address)).await;
             outcome.unwrap_or(ProbeOutcome::Unreachable(reason))
         }
+        _ => ProbeOutcome::NoAddress,
     };
     Probe { id: id.clone(), host, address, is_local: local_ids.contains(id), outcome }
 }
