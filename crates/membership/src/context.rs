@@ -93,8 +93,20 @@ impl NodeContext {
         self.ensure_leader(action)
     }
 
-    /// Like [`NodeContext::ensure_leader`], but also waits until enough members support this node for a change.
+    /// Like [`NodeContext::ensure_supported`], but also fails with `NOT_SYNCHRONIZED` while this node is leaving.
+    ///
+    /// A leaving node leads if it is cut off. It must cancel its handover first, or its removal could lose the change.
     pub async fn ensure_writable(&self, action: &str) -> Result<(), Failure> {
+        self.ensure_supported(action).await?;
+        if self.membership.is_leaving() {
+            let message = format!("{action} only by a member that stays, but {} is leaving the cluster", self.me());
+            return Err(self.fail(Reason::NotSynchronized, message));
+        }
+        Ok(())
+    }
+
+    /// Like [`NodeContext::ensure_leader`], but also waits until enough members support this node for a change.
+    pub async fn ensure_supported(&self, action: &str) -> Result<(), Failure> {
         let outcome = self.membership.wait_until_writable().await;
         self.ensure_leader(action)?;
         outcome.map_err(|failure| match failure.reason {

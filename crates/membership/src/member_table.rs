@@ -150,6 +150,29 @@ impl Membership {
         Ok(())
     }
 
+    /// Records this node's own removal, after a handover during which its entry had `version`. A failing disk does not
+    /// prevent that, because it is a common reason to remove a node.
+    ///
+    /// # Errors
+    /// `NOT_SYNCHRONIZED` if `id` is another node, or if the entry has changed: a cancelled handover lets the node take
+    /// data again.
+    pub fn confirm_removal(&self, id: &NodeId, version: u64) -> Result<(), Failure> {
+        {
+            let mut state = self.lock();
+            let mut next = state.members.nodes().clone();
+            let Some(entry) = next.get(id).filter(|entry| *id == self.me && entry.may_be_removed_at(version)) else {
+                let message = format!("the handover of {id} was interrupted; it remains a member");
+                return Err(Failure::new(Reason::NotSynchronized, message).with_node(&self.me));
+            };
+            let removal = JoinedNode { state: JoinState::Left, ..entry.clone() };
+            next.update(id.clone(), self.unix_ms(), removal);
+            self.set_member_table(&mut state, next);
+            state.members.save(&self.state_dir);
+        }
+        self.announce_self();
+        Ok(())
+    }
+
     /// Merges a neighbour's member table into this node's.
     pub fn merge_member_table(&self, neighbor_table: JoinedNodes) {
         {

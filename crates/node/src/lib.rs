@@ -253,20 +253,55 @@ impl Drop for Node {
 
 #[cfg(test)]
 mod tests {
+    use overlay_cluster::routing::{JoinState, JoinedNode};
+    use overlay_core::api::reason::Reason;
     use overlay_runtime::environment::Environment;
 
     use super::*;
+
+    async fn start_node(config_json: &str, state_dir: &tempfile::TempDir) -> Node {
+        let mut config = Config::parse(config_json, "config.json").expect("the configuration is valid");
+        config.state_dir = state_dir.path().to_owned();
+        config.processes.values_mut().for_each(|process| process.port = 0);
+        let id = config.leader().id.clone();
+        Node::start(Arc::new(config), &id, Environment::system()).await.expect("the node starts")
+    }
+
+    /// A removed node leads itself while it drains, and nothing that it writes would reach the cluster.
+    #[tokio::test(flavor = "multi_thread")]
+    async fn removed_node_accepts_no_write() {
+        let state_dir = tempfile::tempdir().expect("a temporary directory can be created");
+        let config = serde_json::json!({
+            "state_dir": state_dir.path(),
+            "teams": {"all": {"from": "20200801", "to": "20200831"}},
+            "processes": {"A": {
+                "id": "A", "role": "leader", "team": "all", "holds_data": true,
+                "host": "127.0.0.1", "port": 0, "neighbors": [],
+            }},
+        });
+        let node = start_node(&config.to_string(), &state_dir).await;
+        let context = &node.context;
+        context.ensure_writable("tables are changed").await.expect("a single node can write");
+        let entry = JoinedNode {
+            admitted_ms: 0,
+            version: 0,
+            state: JoinState::Left,
+            team: context.membership.own_role().team,
+            host: "127.0.0.1".into(),
+            port: 0,
+            neighbors: Vec::new(),
+        };
+        context.membership.update_member(context.me().clone(), entry).expect("the entry is stored");
+        let failure = context.ensure_writable("tables are changed").await.expect_err("the node has left");
+        assert_eq!(failure.reason, Some(Reason::NotSynchronized));
+        assert!(failure.message.ends_with("is leaving the cluster"), "{failure:?}");
+    }
 
     /// A registry whose invariant has failed may be inconsistent, so the node must stop serving.
     #[tokio::test(flavor = "multi_thread")]
     async fn node_stops_after_registry_invariant_fails() {
         let state_dir = tempfile::tempdir().expect("a temporary directory can be created");
-        let mut config = Config::parse(include_str!("../../../configs/one_host.json"), "one_host.json")
-            .expect("the shipped configuration is valid");
-        config.state_dir = state_dir.path().to_owned();
-        config.processes.values_mut().for_each(|process| process.port = 0);
-        let mut node =
-            Node::start(Arc::new(config), &"A".into(), Environment::system()).await.expect("the node starts");
+        let mut node = start_node(include_str!("../../../configs/one_host.json"), &state_dir).await;
         let runner = Arc::clone(&node.runner);
         let panicking_thread = std::thread::spawn(move || {
             let _registry = runner.registry();

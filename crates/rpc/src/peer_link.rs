@@ -121,6 +121,12 @@ impl PeerLink {
         Ok(call_with_timeout(timeout, self.client.clone().delete_partition(request)).await?.changed)
     }
 
+    /// Requests that the neighbour `id` record its own removal, if it is leaving under this `version` of its entry.
+    pub async fn confirm_removal(&self, id: &NodeId, version: u64, timeout: Duration) -> Result<(), Failure> {
+        let request = wire::ConfirmRemovalRequest { id: id.to_string(), number: version };
+        call_with_timeout(timeout, self.client.clone().confirm_removal(request)).await.map(drop)
+    }
+
     /// Reconciles replicated state, such as the table catalog: sends one update and returns the neighbour's response.
     pub async fn reconcile(&self, update: SharedStateUpdate, timeout: Duration) -> Result<SharedStateUpdate, Failure> {
         Wire::from_wire(call_with_timeout(timeout, self.client.clone().reconcile(update.into_wire())).await?)

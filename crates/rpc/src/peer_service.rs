@@ -2,8 +2,8 @@
 
 use futures::future::BoxFuture;
 use overlay_cluster::routing::trace::{TraceHop, TraceRequest};
-use overlay_core::PartitionId;
 use overlay_core::api::failure::Failure;
+use overlay_core::{NodeId, PartitionId};
 use overlay_engine::exchange::scan_relay::ScanStream;
 use overlay_engine::message::ScanRequest;
 use overlay_scheduler::meter::Usage;
@@ -38,6 +38,9 @@ pub trait PeerService: Send + Sync + 'static {
 
     /// Deletes a replica, unless it may be the last one. Returns whether it existed.
     fn delete_replica(&self, partition: PartitionId) -> BoxFuture<'_, Result<bool, Failure>>;
+
+    /// Records the removal of this node, if it is `id` and is leaving under this `version` of its entry.
+    fn confirm_removal(&self, id: &NodeId, version: u64) -> Result<(), Failure>;
 
     /// Merges the neighbour's replicated state and returns the state that the neighbour lacks.
     fn reconcile(&self, update: SharedStateUpdate) -> SharedStateUpdate;

@@ -243,6 +243,15 @@ impl Peer for PeerServiceAdapter {
         Ok(Response::new(wire::ReplicaChange { changed: self.0.delete_replica(partition).await.map_err(to_status)? }))
     }
 
+    async fn confirm_removal(
+        &self,
+        request: Request<wire::ConfirmRemovalRequest>,
+    ) -> Result<Response<wire::ConfirmRemovalReply>, Status> {
+        let wire::ConfirmRemovalRequest { id, number } = request.into_inner();
+        self.0.confirm_removal(&id.as_str().into(), number).map_err(to_status)?;
+        Ok(Response::new(wire::ConfirmRemovalReply {}))
+    }
+
     async fn charge(&self, request: Request<wire::ChargeRequest>) -> Result<Response<wire::ChargeReply>, Status> {
         let wire::ChargeRequest { share, usage } = request.into_inner();
         self.0.charge(&share_from_wire(share).map_err(to_status)?, usage_from_wire(usage).map_err(to_status)?);

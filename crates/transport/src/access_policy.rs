@@ -86,6 +86,7 @@ pub const GRPC_METHODS: &[(&str, Permission)] = &[
     ("/overlay.v1.Peer/ListPartitions", Peer),
     ("/overlay.v1.Peer/ReplicatePartition", Peer),
     ("/overlay.v1.Peer/DeletePartition", Peer),
+    ("/overlay.v1.Peer/ConfirmRemoval", Peer),
     ("/overlay.v1.Peer/Reconcile", Peer),
     ("/overlay.v1.Peer/Charge", Peer),
     ("/overlay.v1.Peer/CallLog", Peer),

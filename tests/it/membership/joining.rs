@@ -117,6 +117,8 @@ async fn nodes_join_store_their_share_and_leave() {
     let address = cluster.node(first.as_str()).address().to_owned();
     let link = PeerLink::new(Arc::new(Tcp), Arc::new(move || Some(address.clone())), cluster.key());
     let files = link.list_replicas(Duration::from_secs(30)).await.expect("the node lists its files").len() as u64;
+    let late = link.confirm_removal(&first, 0, Duration::from_secs(30)).await.expect_err("it is not leaving");
+    assert_eq!(late.reason, Some(Reason::NotSynchronized), "{late:?}");
     let moved_partitions = members.leave(&first).await.expect("the remaining nodes take over the partitions");
     assert!((counts[&first]..=files).contains(&moved_partitions.into()), "{moved_partitions} of {files}: {counts:?}");
     check_results(&cluster, "one node has left").await;

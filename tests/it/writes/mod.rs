@@ -14,12 +14,14 @@
 //! - `reload`: configured datasets that are ingested again.
 //! - `replicas`: replication and repair.
 //! - `simulation`: writes under random faults, checked against a model. `simulated_table` provides its rows.
+//! - `departures`: splits at chosen moments of a node's removal, in the same simulation.
 //! - `majority_faults`: the same model on three nodes, under splits, power cuts, wrong clocks and disk faults.
 
 pub mod append_cost;
 pub mod client_hosts;
 pub mod compaction;
 pub mod damage;
+pub mod departures;
 pub mod disks;
 pub mod failover_time;
 pub mod fencing;

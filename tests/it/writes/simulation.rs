@@ -150,7 +150,7 @@ pub struct SimulationCounters {
     conflicts: u64,
     wipes: u64,
     restores: u64,
-    departures: u64,
+    pub departures: u64,
 }
 
 /// One simulated cluster.
@@ -158,11 +158,11 @@ pub struct SimulationCounters {
 pub struct WriteSimulation {
     seed: u64,
     /// The configured nodes, in the order of succession.
-    hosts: &'static [&'static str],
-    config: Arc<Config>,
+    pub hosts: &'static [&'static str],
+    pub config: Arc<Config>,
     pub uploads: PathBuf,
     pub table: Arc<SimulatedTable>,
-    totals: Arc<Mutex<SimulationCounters>>,
+    pub totals: Arc<Mutex<SimulationCounters>>,
     /// Per host, a flag that makes the node drain and restart.
     restarts: Arc<BTreeMap<&'static str, AtomicBool>>,
 }
@@ -202,7 +202,7 @@ impl WriteSimulation {
         }
     }
 
-    fn start(&self) -> Sim<'static> {
+    pub fn start(&self) -> Sim<'static> {
         self.start_with(|_, environment| environment)
     }
 
@@ -358,7 +358,7 @@ impl WriteSimulation {
             result = node.run() => drop(result?),
             () = leaving => {}
         }
-        drop(node);
+        node.drain(Duration::from_secs(1)).await;
         self.totals.lock().departures += 1;
         Ok(fs::remove_dir_all(self.directory("n"))?)
     }
@@ -470,7 +470,7 @@ impl WriteSimulation {
     }
 
     /// Reads a table once the cluster has recovered.
-    async fn rows_eventually(&self, name: &str) -> Option<Rows> {
+    pub async fn rows_eventually(&self, name: &str) -> Option<Rows> {
         let rows = self.eventually(name, || self.rows_of(name, 0)).await?;
         self.check_fast_paths(name, &rows).await;
         Some(rows)

@@ -58,6 +58,11 @@ pub struct JoinedNode {
 }
 
 impl JoinedNode {
+    /// Returns whether the node has been leaving without interruption since its entry had `version`, or has left.
+    pub fn may_be_removed_at(&self, version: u64) -> bool {
+        self.state == JoinState::Left || (self.state == JoinState::Leaving && self.version == version)
+    }
+
     fn is_member(&self) -> bool {
         matches!(self.state, JoinState::Member | JoinState::Leaving)
     }
@@ -212,6 +217,22 @@ mod tests {
             assert!(merged.merge_all(&table(20, node(20, JoinState::Member))));
             assert!(!merged.merge_all(&removed) && merged.member(&id).is_some());
         }
+    }
+
+    #[test]
+    fn cancelled_handover_permits_no_removal() {
+        let id = NodeId::from("N2");
+        let mut table = JoinedNodes::default();
+        let mut step = |state| {
+            table.update(id.clone(), 10, node(5, state));
+            table.get(&id).unwrap().clone()
+        };
+        let leaving = step(JoinState::Leaving);
+        assert!(leaving.may_be_removed_at(leaving.version));
+        let cancelled = step(JoinState::Member);
+        assert!(!cancelled.may_be_removed_at(leaving.version) && !cancelled.may_be_removed_at(cancelled.version));
+        assert!(!step(JoinState::Leaving).may_be_removed_at(leaving.version));
+        assert!(step(JoinState::Left).may_be_removed_at(leaving.version), "a repeated request succeeds");
     }
 
     #[test]

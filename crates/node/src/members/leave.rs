@@ -5,6 +5,9 @@
 //! queries the leaving member and the receiving members directly, because announcements lag and omit partitions that
 //! are not loaded yet.
 //!
+//! A running member also records its removal before the Leader does. Otherwise a split could hide the removal from it,
+//! and it would cancel its handover, acknowledge writes alone, and stop when the split ends.
+//!
 //! Removing a dead member destroys no live replica, so the Leader waits only for as many replicas as the live members
 //! can hold. The removal is rejected if a partition has no live replica, unless the operator forces it.
 
@@ -32,8 +35,8 @@ use crate::configured::local_datasets::HostData;
 
 /// How long a handover may continue without another partition being confirmed.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long a member may take to list its replicas.
-const LIST_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a member may take to list its replicas, or to record its removal.
+const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How often a Leader looks for handovers that a previous Leader began.
 const RESUME_INTERVAL: Duration = Duration::from_secs(2);
@@ -61,9 +64,11 @@ impl DepartureManager {
     /// # Errors
     ///
     /// `LAST_REPLICA` if partitions would be lost, `NOT_HELD` if too few members confirm them. The node stays a member.
+    /// After `OUTCOME_UNKNOWN`, it may have left.
     pub async fn remove(&self, id: &NodeId, force: bool) -> Result<LeaveOutcome, Failure> {
         let membership = &*self.node.membership;
-        self.node.ensure_writable("members are added and removed").await?;
+        // A leaving Leader must get as far as cancelling its own handover.
+        self.node.ensure_supported("members are added and removed").await?;
         // A client repeats its request if the Leader failed before it responded.
         if membership.joined_nodes().has_state(id, JoinState::Left) {
             return Ok(LeaveOutcome::default());
@@ -74,8 +79,8 @@ impl DepartureManager {
         let mut affected = PartitionSet::new();
         let mut min_pending = usize::MAX;
         let mut last_progress_at = Instant::now();
-        let outcome = loop {
-            let was_leaving = membership.joined_nodes().has_state(id, JoinState::Leaving);
+        let (outcome, version_to_confirm) = loop {
+            let leaving_version = self.leaving_version(id);
             let stored_replicas = self.list_replicas(id).await;
             self.node.ensure_leader("members are added and removed")?;
             affected.extend(stored_replicas.iter().flatten());
@@ -96,7 +101,7 @@ impl DepartureManager {
             if force && !is_running {
                 handover.set_state(JoinState::Leaving)?;
                 let partitions = to_u32(required.keys().filter(|id| !lost_partitions.contains(id)).count());
-                break LeaveOutcome { partitions, abandoned: to_u32(lost_partitions.len()) };
+                break (LeaveOutcome { partitions, abandoned: to_u32(lost_partitions.len()) }, None);
             }
             self.check_nothing_lost(id, is_running, &lost_partitions)?;
             if !is_running && may_write_alone {
@@ -110,7 +115,7 @@ impl DepartureManager {
                 true => self.replicas_needed(id, required.values().collect())?,
                 false => BTreeMap::new(),
             };
-            if !was_leaving {
+            if leaving_version.is_none() {
                 // From here on nothing new is placed on the node, so the next list of its replicas is complete.
                 handover.set_state(JoinState::Leaving)?;
                 continue;
@@ -125,17 +130,13 @@ impl DepartureManager {
                 && (!is_running || membership.is_alive(id));
             // The Leader replaces the logs of a leaving member by itself.
             let has_log = membership.catalog().current().logs().iter().any(|(_, log)| log.nodes.contains(id));
-            if pending_count == 0
-                && is_synchronized
-                && !has_log
-                && membership.joined_nodes().has_state(id, JoinState::Leaving)
-            {
+            if pending_count == 0 && is_synchronized && !has_log && self.leaving_version(id) == leaving_version {
                 // In the write mode `available`, the node may have written alone. Its partitions are required only once
                 // this Leader has its catalog, which may have arrived after they were selected.
                 affected.extend(self.list_replicas(id).await.into_iter().flatten());
                 affected.extend(membership.placement().partitions_attributed_to(id));
                 if self.required_partitions(&affected).keys().all(|partition| required.contains_key(partition)) {
-                    break outcome;
+                    break (outcome, leaving_version.filter(|_| is_running));
                 }
                 continue;
             }
@@ -158,6 +159,9 @@ impl DepartureManager {
             let message =
                 format!("without {id}, the reachable members would be no majority; start or remove the others first");
             return Err(self.node.fail(Reason::NotReplicated, message));
+        }
+        if let Some(version) = version_to_confirm {
+            self.confirm_removal(id, version).await?;
         }
         handover.set_state(JoinState::Left)?;
         membership.wait_until_durable().await?;
@@ -199,6 +203,26 @@ impl DepartureManager {
         Err(self.node.fail(Reason::InvalidQuery, format!("{truncated_id} {problem}")))
     }
 
+    /// Returns the version of a member's entry, if it is leaving.
+    fn leaving_version(&self, id: &NodeId) -> Option<u64> {
+        let joined = self.node.membership.joined_nodes();
+        joined.get(id).filter(|entry| entry.state == JoinState::Leaving).map(|entry| entry.version)
+    }
+
+    /// Has a running member record its removal, unless its entry has changed since `version`.
+    async fn confirm_removal(&self, id: &NodeId, version: u64) -> Result<(), Failure> {
+        let membership = &self.node.membership;
+        let Err(failure) = self.dialer.link(id).confirm_removal(id, version, CALL_TIMEOUT).await else { return Ok(()) };
+        // The member stops once it has left, possibly through a concurrent request.
+        if membership.joined_nodes().has_state(id, JoinState::Left) {
+            return Ok(());
+        }
+        if failure.reason == Some(Reason::NotSynchronized) {
+            return Err(failure);
+        }
+        Err(membership.unknown_outcome(&format!("{id} did not confirm its removal: {}", failure.message)))
+    }
+
     /// Requests the list of replicas on a member's disk. Returns `None` if that member does not respond.
     async fn list_replicas(&self, id: &NodeId) -> Option<PartitionSet> {
         if id == self.node.me() {
@@ -207,11 +231,11 @@ impl DepartureManager {
         let link = self.dialer.link(id);
         // Another node may have taken over the address of a dead one. To check, send a handshake under the member's own
         // id: the member rejects it, and the rejection names the node that responded.
-        let rejection = link.hello(Hello { nonce: 0, ..self.dialer.hello_as(id) }, LIST_TIMEOUT).await.err()?;
+        let rejection = link.hello(Hello { nonce: 0, ..self.dialer.hello_as(id) }, CALL_TIMEOUT).await.err()?;
         if rejection.node.as_ref() != Some(id) {
             return None;
         }
-        Some(link.list_replicas(LIST_TIMEOUT).await.ok()?.into_iter().collect())
+        Some(link.list_replicas(CALL_TIMEOUT).await.ok()?.into_iter().collect())
     }
 
     /// Selects the partitions that belong to a retained version or to a write in progress, each with its team if it has one.

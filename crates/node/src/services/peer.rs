@@ -170,6 +170,10 @@ impl PeerService for PeerApi {
         Box::pin(async move { self.transfers.delete(partition).await })
     }
 
+    fn confirm_removal(&self, id: &NodeId, version: u64) -> Result<(), Failure> {
+        self.node.membership.confirm_removal(id, version)
+    }
+
     fn reconcile(&self, update: SharedStateUpdate) -> SharedStateUpdate {
         self.node.membership.reconcile(update)
     }
