@@ -7,6 +7,7 @@ use overlay_cluster::routing::JoinState;
 use overlay_cluster::tables::ChangeId;
 use overlay_runtime::state_dir::local_joined_nodes;
 use parking_lot::Mutex;
+use serde_json::json;
 use turmoil::Sim;
 
 use crate::membership::simulation::state_dir;
@@ -81,4 +82,18 @@ fn node_that_is_cut_off_during_its_handover_loses_no_write() {
     let state = state_dir();
     let world = WriteSimulation::new(&template, state.path(), 0, WriteMode::Available, &Arc::default());
     cut_off_and_write(world, "N", JoinState::Leaving);
+}
+
+/// If A made itself the only voter, it would leave the mode `available`, and no longer expect N to write alone.
+#[test]
+fn second_node_of_a_pair_that_is_cut_off_as_it_begins_to_leave_loses_no_write() {
+    let config = json!({
+        "teams": {"all": {"from": "20200801", "to": "20200831"}},
+        "limits": {"threads": 1},
+        "processes": {"A": {"id": "A", "role": "leader", "team": "all", "holds_data": true, "neighbors": []}},
+    });
+    let uploads = tempfile::tempdir().unwrap();
+    let state = state_dir();
+    let world = WriteSimulation::with_hosts(&["a"], config, uploads.path(), state.path(), 0, &Arc::default());
+    cut_off_and_write(world, "A", JoinState::Leaving);
 }

@@ -253,7 +253,9 @@ impl Consensus {
         let current = self.voters(view);
         let has_caught_up =
             |id: &NodeId| view.votes.get(id).is_some_and(|vote| vote.is_stored && vote.ledger.can_vote());
-        let staying = view.members.difference(&view.leaving).copied();
+        // A pair stays one until a member has left. One node could commit the change alone, while the other still writes.
+        let is_pair = self.configured_mode.is_none() && self.mode(view) == WriteMode::Available;
+        let staying = view.members.iter().copied().filter(|id| is_pair || !view.leaving.contains(id));
         let next: BTreeSet<&NodeId> = staying.filter(|id| current.contains(id) || has_caught_up(id)).collect();
         let needs_no_majority = self.configured_mode == Some(WriteMode::Available) && !next.is_empty();
         let can_decide = needs_no_majority || view.has_majority_of(&next, |vote| vote.is_stored);

@@ -155,7 +155,7 @@ impl DepartureManager {
             .await?;
         };
         self.node.ensure_writable("members are added and removed").await?;
-        if membership.is_voter(id) {
+        if membership.write_mode() == WriteMode::Majority && membership.is_voter(id) {
             let message =
                 format!("without {id}, the reachable members would be no majority; start or remove the others first");
             return Err(self.node.fail(Reason::NotReplicated, message));
