@@ -7,8 +7,8 @@ use std::{env, fs};
 use protox::prost::Message;
 
 fn main() -> Result<(), Box<dyn Error>> {
-    // Cargo runs this script in `crates/transport`.
-    let directory = "../../proto";
+    // Cargo runs this script in `crates/overlay/transport`.
+    let directory = "../../../proto";
     println!("cargo:rerun-if-changed={directory}");
     let files =
         protox::compile(["overlay.proto", "peer.proto", "tables.proto", "members.proto", "mesh.proto"], [directory])?;

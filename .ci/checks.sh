@@ -205,7 +205,7 @@ first_hour() {
     time cargo test --workspace
 }
 
-# Fails if the tests of a crate that uses DataFusion do not reuse the build of the workspace; see crates/features.
+# Fails if the tests of a crate that uses DataFusion do not reuse the build of the workspace; see crates/server/features.
 single_crates() {
     local packages package
     packages=$(cargo tree --locked --workspace --invert datafusion --edges normal --prefix none | grep -oE '^overlay[a-z-]*' | sort -u)

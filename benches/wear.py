@@ -35,7 +35,7 @@ INTERVAL_S = 120
 WARM_UP_S = 120
 BYTES_RATIO_MAX = 1.0
 CPU_RATIO_MAX = 0.4
-# The columns that `crates/devices/mappings/purpleair.toml` renames.
+# The columns that `crates/air/devices/mappings/purpleair.toml` renames.
 COLUMNS = {
     "pm2_5_atm": "pm25_atm_a", "pm2_5_atm_b": "pm25_atm_b", "pm10_0_atm": "pm10_a", "pm10_0_atm_b": "pm10_b",
     "pm1_0_atm": "pm1_a", "pm1_0_atm_b": "pm1_b", "current_temp_f": "temperature", "current_humidity": "humidity",

@@ -2,10 +2,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 fn project_dir() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
+}
+
+/// Returns the directories in `directory`.
+fn subdirectories(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()).filter(|path| path.is_dir())
+}
+
+/// Returns the directory of each crate below `crates/`.
+fn crate_dirs() -> impl Iterator<Item = PathBuf> {
+    subdirectories(&project_dir().join("crates")).flat_map(|layer| subdirectories(&layer))
 }
 
 /// Returns the code of the shipped crates by path, without comment lines and unit tests.
@@ -109,14 +119,15 @@ fn only_programs_and_configured_directories_use_the_airnow_parser() {
     let allowed = [
         "ingest/",
         "src/cli/",
-        "crates/node/src/configured/source.rs",
-        "crates/node/src/configured/local_partitions.rs",
+        "crates/server/node/src/configured/source.rs",
+        "crates/server/node/src/configured/local_partitions.rs",
     ];
     assert_confined(&["overlay_ingest"], &allowed);
     for name in ["air-quality", "client", "columnar", "config", "engine", "frontend", "import", "planner", "storage"] {
-        let manifest = fs::read_to_string(project_dir().join("crates").join(name).join("Cargo.toml")).unwrap();
+        let directory = crate_dirs().find(|directory| directory.ends_with(name)).unwrap();
+        let manifest = fs::read_to_string(directory.join("Cargo.toml")).unwrap();
         let without_tests = manifest.split("[dev-dependencies]").next().unwrap_or_default();
-        assert!(!without_tests.contains("overlay-ingest"), "crates/{name} depends on overlay-ingest");
+        assert!(!without_tests.contains("overlay-ingest"), "{name} depends on overlay-ingest");
     }
 }
 
@@ -179,7 +190,7 @@ fn assert_layered(root: &str, layer_of: impl Fn(&str) -> Option<usize>) {
 /// A module counts as importing its submodules, so these may not import its items.
 #[test]
 fn the_air_quality_layer_has_no_import_cycle() {
-    for root in ["crates/air-quality/src/", "crates/air-rules/src/", "crates/devices/src/"] {
+    for root in ["crates/air/air-quality/src/", "crates/air/air-rules/src/", "crates/air/devices/src/"] {
         let imports = imports(root);
         let is_within = |path: &str, module: &str| format!("{path}::").starts_with(&format!("{module}::"));
         let mut graph = BTreeMap::new();
@@ -199,13 +210,13 @@ fn the_air_quality_layer_has_no_import_cycle() {
 
 #[test]
 fn imports_in_the_node_point_one_way() {
-    assert_layered("crates/node/src/", node_layer);
+    assert_layered("crates/server/node/src/", node_layer);
 }
 
 /// The list in each `lib.rs` gives the order. What it does not list is an item of the root, which every module may use.
 #[test]
 fn imports_in_the_engine_the_planner_and_air_quality_point_one_way() {
-    for root in ["crates/engine/src/", "crates/planner/src/", "crates/air-quality/src/"] {
+    for root in ["crates/engine/engine/src/", "crates/engine/planner/src/", "crates/air/air-quality/src/"] {
         let lib = fs::read_to_string(project_dir().join(root).join("lib.rs")).unwrap();
         let items = lib.lines().filter(|line| line.starts_with("//! - "));
         let listed: Vec<&str> = items.flat_map(|item| item.split('`').skip(1).step_by(2)).collect();
@@ -220,18 +231,18 @@ fn imports_in_the_engine_the_planner_and_air_quality_point_one_way() {
 #[test]
 fn only_transactions_change_the_catalog() {
     let steps = [".lock_table(", ".lock_catalog(", ".begin_change(", "catalog().stage(", "catalog().propose("];
-    assert_confined(&steps, &["crates/node/src/write/transaction.rs"]);
+    assert_confined(&steps, &["crates/server/node/src/write/transaction.rs"]);
 }
 
 #[test]
 fn wire_types_stay_in_the_transport_layer() {
     // Flight SQL is a gRPC protocol of its own, and predicates travel in DataFusion's protobuf format.
     let allowed = [
-        "crates/transport/",
-        "crates/rpc/",
-        "crates/node/src/query/mesh/rpc.rs",
-        "crates/frontend/src/flight_sql/",
-        "crates/engine/src/wire_predicate.rs",
+        "crates/overlay/transport/",
+        "crates/server/rpc/",
+        "crates/server/node/src/query/mesh/rpc.rs",
+        "crates/server/frontend/src/flight_sql/",
+        "crates/engine/engine/src/wire_predicate.rs",
     ];
     assert_confined(&["tonic::", "prost::", "::wire::", "::wire;"], &allowed);
 }
@@ -239,7 +250,7 @@ fn wire_types_stay_in_the_transport_layer() {
 /// Its API changes with every major release.
 #[test]
 fn datafusion_distributed_stays_in_one_module() {
-    assert_confined(&["datafusion_distributed"], &["crates/node/src/query/mesh/"]);
+    assert_confined(&["datafusion_distributed"], &["crates/server/node/src/query/mesh/"]);
 }
 
 /// Each direct call compiles the whole walk again, which is a large part of the build time.
@@ -247,13 +258,13 @@ fn datafusion_distributed_stays_in_one_module() {
 fn generic_tree_walks_stay_in_two_files() {
     let imports = ["TreeNode,", "TreeNode}", "TreeNode;"];
     let methods = ["_with_subqueries(", ".map_subqueries(", ".map_expressions(", ".apply_expressions(|"];
-    assert_confined(&[&imports[..], &methods].concat(), &["crates/sql/src/walk.rs"]);
-    assert_confined(&["visit_expressions", "visit_relations", ".visit(&mut "], &["crates/sql/src/ast_walk.rs"]);
+    assert_confined(&[&imports[..], &methods].concat(), &["crates/engine/sql/src/walk.rs"]);
+    assert_confined(&["visit_expressions", "visit_relations", ".visit(&mut "], &["crates/engine/sql/src/ast_walk.rs"]);
 }
 
 #[test]
 fn platform_specific_code_stays_in_few_files() {
-    let allowed = ["crates/host/"];
+    let allowed = ["crates/base/host/"];
     let patterns = [
         "rustix",
         "libc::",
@@ -275,20 +286,20 @@ fn platform_specific_code_stays_in_few_files() {
 #[test]
 fn clippy_forbids_raw_file_operations_outside_the_platform_layer() {
     let root = fs::read_to_string(project_dir().join("clippy.toml")).unwrap();
-    for path in sources().keys().filter(|path| path.ends_with("src/lib.rs") && !path.starts_with("crates/host/")) {
+    for path in sources().keys().filter(|path| path.ends_with("src/lib.rs") && !path.starts_with("crates/base/host/")) {
         let path = project_dir().join(path);
         let nearest = path.ancestors().find_map(|dir| fs::read_to_string(dir.join("clippy.toml")).ok()).unwrap();
         for rule in root.lines().filter(|line| !line.starts_with('#')) {
             assert!(nearest.contains(rule), "the clippy.toml of {} lacks {rule}", path.display());
         }
     }
-    assert_confined(&["[allow(clippy::disallowed_methods"], &["crates/host/"]);
+    assert_confined(&["[allow(clippy::disallowed_methods"], &["crates/base/host/"]);
 }
 
 /// The rest of the node may use these, so Clippy does not check it.
 #[test]
 fn the_coverage_check_is_deterministic() {
-    let code = &sources()["crates/node/src/query/coverage_check.rs"];
+    let code = &sources()["crates/server/node/src/query/coverage_check.rs"];
     assert!(!["::now", "::spawn", "getrandom"].iter().any(|call| code.contains(call)));
 }
 
@@ -302,15 +313,15 @@ fn only_air_quality_code_names_columns() {
     let allowed = [
         "ingest/",
         "src/cli/",
-        "crates/frontend/src/http/parameters.rs",
-        "crates/air-quality/src/",
-        "crates/air-rules/src/",
-        "crates/core/src/observations.rs",
-        "crates/core/src/readings.rs",
-        "crates/core/src/site_edits.rs",
-        "crates/devices/src/",
-        "crates/import/src/preset/",
-        "crates/sql/src/syntax/table_functions.rs",
+        "crates/server/frontend/src/http/parameters.rs",
+        "crates/air/air-quality/src/",
+        "crates/air/air-rules/src/",
+        "crates/base/core/src/observations.rs",
+        "crates/base/core/src/readings.rs",
+        "crates/base/core/src/site_edits.rs",
+        "crates/air/devices/src/",
+        "crates/engine/import/src/preset/",
+        "crates/engine/sql/src/syntax/table_functions.rs",
     ];
     assert_confined(&names.iter().map(String::as_str).collect::<Vec<_>>(), &allowed);
 }
@@ -331,8 +342,7 @@ fn libraries_that_disable_tests_or_examples_have_none() {
         }
         fs::read_to_string(path).unwrap_or_default()
     }
-    let crates = fs::read_dir(project_dir().join("crates")).unwrap().map(|entry| entry.unwrap().path());
-    for directory in crates.filter(|path| path.is_dir()).chain([project_dir().to_owned()]) {
+    for directory in crate_dirs().chain([project_dir().to_owned()]) {
         let manifest = fs::read_to_string(directory.join("Cargo.toml")).unwrap();
         let Some((_, rest)) = manifest.split_once("\n[lib]\n") else { continue };
         let settings: Vec<&str> = rest.lines().take_while(|line| !line.is_empty()).collect();

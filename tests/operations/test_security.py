@@ -32,7 +32,7 @@ from pyarrow import flight
 
 pytestmark = pytest.mark.step("operations")
 
-POLICY = re.findall(r'\("(/[^"]*)", (\w+)\)', (PROJECT / "crates/transport/src/access_policy.rs").read_text())
+POLICY = re.findall(r'\("(/[^"]*)", (\w+)\)', (PROJECT / "crates/overlay/transport/src/access_policy.rs").read_text())
 ROLES = ["read", "append", "caretaker", "write", "admin"]
 READERS = ["read", "caretaker", "write", "admin"]
 #: The methods of readers that an upload needs too.

@@ -99,7 +99,7 @@ fn assert_policy_covers(table: &[(&str, Permission)], served_paths: &BTreeSet<St
     let policy_paths: BTreeSet<String> = table.iter().map(|(path, _)| (*path).to_owned()).collect();
     let missing: Vec<_> = served_paths.difference(&policy_paths).collect();
     let stale: Vec<_> = policy_paths.difference(served_paths).collect();
-    assert!(missing.is_empty(), "add these to crates/transport/src/access_policy.rs: {missing:?}");
+    assert!(missing.is_empty(), "add these to crates/overlay/transport/src/access_policy.rs: {missing:?}");
     assert!(stale.is_empty(), "the policy lists paths that are not served: {stale:?}");
     assert_eq!(policy_paths.len(), table.len(), "a path is listed twice");
 }

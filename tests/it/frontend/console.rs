@@ -277,7 +277,7 @@ async fn loads_and_event_streams_are_bounded() {
 #[test]
 fn openapi_describes_every_api_route() {
     let openapi: Value =
-        serde_json::from_str(include_str!("../../../crates/frontend/src/http/openapi.json")).expect("JSON");
+        serde_json::from_str(include_str!("../../../crates/server/frontend/src/http/openapi.json")).expect("JSON");
     let paths =
         HTTP_ROUTES.iter().map(|(path, _)| *path).filter(|path| path.starts_with("/api/") && !path.contains('.'));
     assert_eq!(paths.filter(|path| openapi["paths"][path].is_null()).collect::<Vec<_>>(), [""; 0]);
