@@ -1,6 +1,7 @@
 //! Tests the three-way merge of tables that were written on several sides of a network split.
 
 use overlay_cluster::tables::IdempotencyKey;
+use overlay_transport::objects::{NewAlert, ObjectRequest};
 use overlay_transport::services::{TableEdit, TableWrite};
 
 use super::scripted_cluster::{Row, ScriptedCluster};
@@ -109,4 +110,23 @@ fn sides_merge_after_one_has_widened_a_column() {
         cluster.set_isolated("a", false);
         assert_eq!(cluster.rows("t"), expected);
     }
+}
+
+#[test]
+fn alert_that_both_sides_have_changed_survives_the_split() {
+    let mut cluster = ScriptedCluster::start(&["a", "b"], "available");
+    let put_alert = |cluster: &mut ScriptedCluster, host, sql: &str| {
+        let alert = NewAlert { sql: Some(sql.to_owned()), ..NewAlert::default() };
+        let request = ObjectRequest::AddAlert { name: "smoke".to_owned(), alert };
+        cluster.call(host, async move |client| client.manage_objects(&request).await.unwrap());
+    };
+    put_alert(&mut cluster, "a", "SELECT 1 AS n WHERE false");
+    cluster.set_isolated("a", true);
+    put_alert(&mut cluster, "b", "SELECT 2 AS n WHERE false");
+    cluster.advance(1);
+    put_alert(&mut cluster, "a", "SELECT 3 AS n WHERE false");
+    cluster.set_isolated("a", false);
+    let objects = cluster.call("a", async |client| client.manage_objects(&ObjectRequest::List).await.unwrap());
+    let statements = Vec::from_iter(objects.alerts.iter().map(|alert| alert.rule.sql.as_str()));
+    assert_eq!(statements, ["SELECT 3 AS n WHERE false"]);
 }

@@ -6,11 +6,10 @@ use std::sync::Arc;
 
 use overlay_core::network::{ADDED_TABLES_MAX, Network};
 use overlay_core::supporting::MOVING_KINDS;
-use serde::Deserialize;
 
 use super::catalog::{Proposal, TableCatalog};
 use super::entry::TableEntry;
-use super::objects::{NETWORK_PREFIX, Object, PUBLICATION_PREFIX};
+use super::objects::{NETWORK_PREFIX, Object, PUBLICATION_PREFIX, document};
 use super::writes::{Author, TableError};
 
 /// The maximum length of a network's name, which is 63 with the prefix of its entry.
@@ -44,7 +43,7 @@ pub fn stored_network(name: &str, entry: &TableEntry) -> Option<Network> {
     if !name.starts_with(NETWORK_PREFIX) {
         return None;
     }
-    Network::deserialize(entry.view()?.view.as_ref()?.document.as_ref()?).ok()
+    document(entry)
 }
 
 /// Returns the network of `table` according to a client's listing, or `None` if the table is alone and has no rules.

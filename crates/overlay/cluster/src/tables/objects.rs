@@ -4,7 +4,10 @@
 //! it. Only an administrator may list or edit it as an entry, because a webhook's address is a secret. A network is
 //! listed with its tables.
 
+use std::sync::Arc;
+
 use overlay_core::TableSchema;
+use overlay_core::network::Network;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -12,6 +15,7 @@ use super::catalog::{Proposal, TableCatalog};
 use super::entry::{ChangeSummary, TableEntry, TableVersion};
 use super::history::History;
 use super::writes::{Author, TableError};
+use crate::publications::Publication;
 
 pub(crate) const ALERT_PREFIX: &str = "overlay_alert_";
 pub(crate) const JOB_PREFIX: &str = "overlay_job_";
@@ -46,10 +50,20 @@ pub fn is_object_name(name: &str) -> bool {
 }
 
 impl TableCatalog {
-    /// Returns an object. If both sides of a network split have changed it, the later change wins.
+    /// Returns an object, from the entry that [`Self::object_entry`] chooses.
     pub fn object<T: Object>(&self, name: &str) -> Option<T> {
-        let view = self.latest(&format!("{}{name}", T::PREFIX))?.view()?.view.as_ref()?;
-        T::deserialize(view.document.as_ref()?).ok()
+        document(self.object_entry(&format!("{}{name}", T::PREFIX))?)
+    }
+
+    /// Returns the entry of an object, which may be a tombstone. If several sides of a network split have changed it,
+    /// the latest change wins, unless it would publish something that another side hides.
+    pub fn object_entry(&self, entry_name: &str) -> Option<&TableEntry> {
+        let sides = self.entries(entry_name);
+        if let [only] = sides {
+            return Some(only);
+        }
+        let is_strictest = |side: &TableEntry| !sides.iter().any(|other| publishes_more(entry_name, side, other));
+        sides.iter().map(Arc::as_ref).max_by_key(|side| (is_strictest(side), side.changed_at))
     }
 
     /// Returns all objects of a kind, ordered by name.
@@ -75,9 +89,9 @@ impl TableCatalog {
         self.replace_object(&name, schema.map_err(|error| TableError::LimitExceeded(error.0))?, author)
     }
 
-    /// Proposes to end the conflict of an object's entry in favour of the change that [`Self::object`] returns.
+    /// Proposes to end the conflict of an object's entry in favour of the change that [`Self::object_entry`] chooses.
     pub fn resolve_object(&self, entry_name: &str, author: &Author) -> Result<Proposal, TableError> {
-        self.replace_object(entry_name, self.latest(entry_name).and_then(TableEntry::view).cloned(), author)
+        self.replace_object(entry_name, self.object_entry(entry_name).and_then(TableEntry::view).cloned(), author)
     }
 
     fn replace_object(&self, name: &str, schema: Option<TableSchema>, author: &Author) -> Result<Proposal, TableError> {
@@ -89,5 +103,97 @@ impl TableCatalog {
             self.check_limits(name, &entry)?;
         }
         Ok(self.build_proposal([(name, entry)], author, ChangeSummary::default()))
+    }
+}
+
+/// Returns the object that an entry stores, or `None` for a tombstone or an object of another kind.
+pub(super) fn document<T: Object>(entry: &TableEntry) -> Option<T> {
+    T::deserialize(entry.view()?.view.as_ref()?.document.as_ref()?).ok()
+}
+
+/// Returns whether visitors would see something with one `side` of an object that they would not with the `other`.
+fn publishes_more(entry_name: &str, side: &TableEntry, other: &TableEntry) -> bool {
+    if entry_name.starts_with(PUBLICATION_PREFIX) {
+        let Some(page) = document::<Publication>(side) else { return false };
+        return document(other).is_none_or(|other| page.shows_more_than(&other));
+    }
+    if entry_name.starts_with(NETWORK_PREFIX) {
+        // A table that has left the network keeps its private sites in edits that the network's page does not read.
+        let added = |entry| document::<Network>(entry).map(|network| network.added).unwrap_or_default();
+        return added(side).iter().any(|table| !added(other).contains(table));
+    }
+    false
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fmt::Debug;
+
+    use overlay_core::jurisdiction::Jurisdiction;
+
+    use super::super::tests::Replica;
+    use super::*;
+    use crate::jobs::{BackupTask, Job};
+
+    /// Changes an object on both sides of a split, and returns it after they have met. Asserts that neither the order of
+    /// the nodes nor the resolution changes the result.
+    fn after_split<T: Object + PartialEq + Debug>(before: &T, earlier: Option<&T>, later: Option<&T>) -> Option<T> {
+        let [first, second] = [["A", "B"], ["B", "A"]].map(|nodes| {
+            let [mut one, mut other] = nodes.map(Replica::new);
+            one.commit(|catalog, author| catalog.put_object("air", Some(before), author)).unwrap();
+            one.sync(&mut other);
+            one.author.unix_ms = 1;
+            one.commit(|catalog, author| catalog.put_object("air", earlier, author)).unwrap();
+            other.author.unix_ms = 2;
+            other.commit(|catalog, author| catalog.put_object("air", later, author)).unwrap();
+            one.sync(&mut other);
+
+            let entry_name = format!("{}air", T::PREFIX);
+            assert!(one.catalog.is_in_conflict(&entry_name));
+            let during_conflict = other.catalog.object::<T>("air");
+            one.commit(|catalog, author| catalog.resolve_object(&entry_name, author)).unwrap();
+            assert!(!one.catalog.is_in_conflict(&entry_name));
+            assert_eq!(one.catalog.object("air"), during_conflict);
+            during_conflict
+        });
+        assert_eq!(first, second);
+        first
+    }
+
+    #[test]
+    fn later_change_of_an_object_wins() {
+        let task = BackupTask { location: "/backup".to_owned(), keep: 1.try_into().unwrap() };
+        let [before, earlier, later] =
+            [60, 61, 62].map(|interval_s| Job { spec: task.clone().every(interval_s), progress: Default::default() });
+        assert_eq!(after_split(&before, Some(&earlier), Some(&later)).as_ref(), Some(&later));
+        assert_eq!(after_split(&before, None, Some(&later)).as_ref(), Some(&later));
+        assert_eq!(after_split(&before, Some(&earlier), None), None);
+    }
+
+    #[test]
+    fn later_change_of_a_page_shows_nothing_that_the_other_side_hides() {
+        let site_names = [("7".to_owned(), "School".to_owned())].into();
+        let before =
+            Publication { shows_names: true, site_names, ..Publication::current_or_default(Vec::new(), "air") };
+        let [earlier, later] = ["one", "two"].map(|title| Publication { title: title.to_owned(), ..before.clone() });
+        assert_eq!(after_split(&before, Some(&earlier), Some(&later)).as_ref(), Some(&later));
+        for stricter in [
+            None,
+            Some(Publication { grid_m: 2000, ..before.clone() }),
+            Some(Publication { shows_names: false, ..before.clone() }),
+            Some(Publication { site_names: [].into(), ..before.clone() }),
+        ] {
+            assert_eq!(after_split(&before, stricter.as_ref(), Some(&later)), stricter);
+        }
+    }
+
+    #[test]
+    fn later_change_of_a_network_does_not_bring_back_a_table() {
+        let before = Network { added: vec!["old".to_owned(), "lent".to_owned()], ..Network::alone("air") };
+        let mut later = before.clone();
+        later.rules.chosen = Some(Jurisdiction::Eu);
+        let smaller = Network { added: vec!["old".to_owned()], ..before.clone() };
+        assert_eq!(after_split(&before, Some(&before), Some(&later)).as_ref(), Some(&later));
+        assert_eq!(after_split(&before, Some(&smaller), Some(&later)), Some(smaller));
     }
 }

@@ -202,7 +202,7 @@ impl InstrumentCache {
         let mut state = MutexGuard::map(self.tables.lock(), |tables| tables.entry(table.to_owned()).or_default());
         let catalog = self.node.membership.catalog().current();
         let name = StoredInstruments::name(table);
-        let source = catalog.latest(&format!("{INSTRUMENTS_PREFIX}{name}")).and_then(TableEntry::view);
+        let source = catalog.object_entry(&format!("{INSTRUMENTS_PREFIX}{name}")).and_then(TableEntry::view);
         if state.source.as_ref() == source {
             return state;
         }
