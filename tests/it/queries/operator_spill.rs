@@ -89,6 +89,20 @@ async fn concurrent_statements_spill_and_return_the_same_rows() {
     assert!(plan.contains("SortExec") && !plan.contains("RepartitionExec"), "{plan}");
 }
 
+/// The first plan has an operator of its own for a table of 2^18 rows or more with many groups.
+#[tokio::test]
+async fn many_groups_of_a_large_table_spill() {
+    let cluster = start(TestTopology::Embedded, json!({ "memory_bytes_max": "8MiB", "threads": 2 })).await;
+    let create = "CREATE TABLE passes AS SELECT n * 7919 % 100000 AS segment, m AS lap \
+                  FROM generate_series(1, 3) AS s(m), generate_series(1, 100000) AS t(n)";
+    cluster.client().execute(sql(create)).await.unwrap();
+    let statement = "SELECT count(*), sum(n), sum(top) FROM \
+                     (SELECT count(*) AS n, max(lap) AS top FROM passes GROUP BY segment, lap)";
+    let plan = cluster.query(sql(&format!("EXPLAIN {statement}"))).await.unwrap().rows.concat();
+    assert!(plan.contains("ShardedAggregateExec"), "{plan}");
+    assert_eq!(cluster.query(sql(statement)).await.unwrap().rows, ["300000|300000|600000"]);
+}
+
 /// The sort writes more files than the whole limit could buffer.
 #[tokio::test]
 async fn merge_leaves_memory_for_the_window_that_reads_it() {

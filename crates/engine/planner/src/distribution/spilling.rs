@@ -62,7 +62,7 @@ pub(crate) fn session(
         ..RuntimeEnv::clone(template.runtime_env())
     };
     let rules = template.physical_optimizers().iter().filter_map(|rule| match rule.name() {
-        "aggregate_pushdown" | "join_pushdown" | "top_k_filter" | "value_sets" | "packed_sorts" => None,
+        "aggregate_pushdown" | "join_pushdown" | "top_k_filter" | "many_groups" | "value_sets" | "packed_sorts" => None,
         "by_series" => Some(physical_rule("joins_by_series", |plan, _| series::planner::optimize_joins(plan))),
         "fewer_claims" => Some(physical_rule("fewer_claims", |plan, _| plan_properties::optimize_for_spilling(plan))),
         _ => Some(Arc::clone(rule)),
