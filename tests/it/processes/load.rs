@@ -88,6 +88,19 @@ fn bench_counts_and_verifies_every_request() {
     );
 }
 
+/// Each run starts sooner after the last than a cached snapshot of the cluster expires.
+#[test]
+fn bench_names_the_strategy_that_was_just_selected() {
+    let sandbox = embedded_sandbox();
+    let _up = sandbox.up(&[]);
+    for name in forwarding::STRATEGIES.iter().map(|strategy| strategy.name) {
+        sandbox.run_expecting(&["cluster", "control", "forwarding", name], 0, &[]);
+        let arguments = ["bench", "--json", "--requests", "1", "--warm-up", "0", "--sql", "SELECT 1"];
+        let report: Value = serde_json::from_str(&sandbox.run_expecting(&arguments, 0, &[])).unwrap();
+        assert_eq!(report["settings"]["forwarding"], name);
+    }
+}
+
 /// Stopping a benchmark early keeps the measurements made so far.
 #[test]
 #[cfg_attr(windows, ignore = "sends SIGINT")]

@@ -35,7 +35,6 @@ use overlay_bench::record::{self, Record, Status};
 use overlay_bench::schedule::WeightedChoice;
 use overlay_client::Client;
 use overlay_core::Team;
-use overlay_core::api::snapshot::ClusterSnapshot;
 use overlay_host::os;
 use overlay_output::table::terminal_width;
 use plan::{DEFAULT_CONCURRENCY, DEFAULT_DURATION_S, DEFAULT_REQUESTS};
@@ -94,11 +93,11 @@ async fn measure(
         }
     }
     let mut settings = settings(arguments, client.address(), &run);
-    // A restricted token may run queries, but not read the snapshot.
-    if let Ok(ClusterSnapshot { strategies, .. }) = client.snapshot(STATUS_TIMEOUT).await {
-        settings.insert("forwarding".to_owned(), json!(strategies.forwarding));
-        settings.insert("chunking".to_owned(), json!(strategies.chunking));
-        settings.insert("fairness".to_owned(), json!(strategies.fairness));
+    // A snapshot could be older than a switch of strategy. A restricted token may run queries, but not read the metrics.
+    if let Ok(metrics) = client.metrics(STATUS_TIMEOUT).await {
+        settings.insert("forwarding".to_owned(), json!(metrics.forwarding_strategy));
+        settings.insert("chunking".to_owned(), json!(metrics.chunking_strategy));
+        settings.insert("fairness".to_owned(), json!(metrics.fairness_strategy));
     }
 
     let stats = Arc::new(LiveStats::default());
