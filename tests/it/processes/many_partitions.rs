@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use overlay_cluster::tables::compaction::RESTORING_PREFIX;
+use overlay_cluster::tables::names::RESTORING_PREFIX;
 use overlay_core::Date;
 use serde_json::{Value, json};
 

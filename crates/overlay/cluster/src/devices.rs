@@ -2,7 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::tables::objects::{MAPPING_PREFIX, Object, SUBSCRIPTION_PREFIX};
+use crate::tables::names::{MAPPING_PREFIX, SUBSCRIPTION_PREFIX};
+use crate::tables::objects::Object;
 
 /// The kind of a device that has no mapping, and writes line protocol.
 pub const LINE_PROTOCOL: &str = "line-protocol";

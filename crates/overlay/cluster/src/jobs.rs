@@ -10,7 +10,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::tables::objects::{JOB_PREFIX, Object};
+use crate::tables::names::JOB_PREFIX;
+use crate::tables::objects::Object;
 
 /// The name of the job that makes backups. A cluster has at most one.
 pub const BACKUP_JOB: &str = "backup";

@@ -5,7 +5,8 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use crate::tables::TableCatalog;
-use crate::tables::objects::{NOTIFICATION_PREFIX, Object};
+use crate::tables::names::NOTIFICATION_PREFIX;
+use crate::tables::objects::Object;
 
 /// The settings of a cluster, or a change of them. In a change, `None` keeps a value and an empty string removes it.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

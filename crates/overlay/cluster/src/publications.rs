@@ -5,9 +5,6 @@ use std::collections::BTreeMap;
 use overlay_core::air_index::AirIndex;
 use serde::{Deserialize, Serialize};
 
-use crate::tables::TableCatalog;
-use crate::tables::objects::{Object, PUBLICATION_PREFIX};
-
 /// The team to which the queries of public pages are billed. It need not be configured.
 pub const PUBLIC_TEAM: &str = "public";
 
@@ -50,10 +47,6 @@ pub struct StreetMap {
     pub attribution: String,
 }
 
-impl Object for Publication {
-    const PREFIX: &'static str = PUBLICATION_PREFIX;
-}
-
 impl Publication {
     /// Returns the settings that `table` has among the `published`, or else the defaults.
     pub fn current_or_default(published: Vec<Publication>, table: &str) -> Publication {
@@ -69,22 +62,6 @@ impl Publication {
             embedders: Vec::new(),
             salt: String::new(),
         })
-    }
-
-    /// Returns the page with the index of the chosen jurisdiction. Until there is one, a page keeps its first index.
-    pub fn following(mut self, catalog: &TableCatalog) -> Publication {
-        if let Some(chosen) = catalog.network_of(&self.table).rules.chosen {
-            self.index = chosen.index();
-        }
-        self
-    }
-
-    /// Returns the index that a new or changed page of `table` gets.
-    pub fn index_for(table: &str, catalog: &TableCatalog) -> AirIndex {
-        match catalog.object::<Publication>(table) {
-            Some(page) => page.following(catalog).index,
-            None => catalog.network_of(table).rules.jurisdiction().index(),
-        }
     }
 
     /// Returns whether visitors would learn a position or a name from this page that `other` hides.

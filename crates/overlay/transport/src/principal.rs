@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use axum::http::Extensions;
 use overlay_cluster::devices::DeviceGrant;
-use overlay_cluster::tables::objects::is_object_name;
+use overlay_cluster::tables::names::is_object_name;
 use overlay_cluster::tokens::{AccessRole, AccessToken};
 use overlay_core::Team;
 use overlay_core::api::failure::Failure;

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use overlay_cluster::tables::compaction::RESTORING_PREFIX;
-use overlay_cluster::tables::objects::{INSTRUMENTS_PREFIX, is_object_name};
+use overlay_cluster::tables::names::RESTORING_PREFIX;
+use overlay_cluster::tables::names::{INSTRUMENTS_PREFIX, is_object_name};
 use overlay_cluster::tables::{Change, ChangeKind, TableEntry};
 use overlay_core::network::Network;
 use overlay_core::{Date, DateRange, PartitionId, Team};

@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Display};
 
-use overlay_cluster::tables::objects::{Object, is_object_name};
+use overlay_cluster::tables::names::is_object_name;
+use overlay_cluster::tables::objects::Object;
 use overlay_cluster::tables::{ClosedLog, LostRows, Retention, Stamp, TableEntry, TablePartition};
 use overlay_cluster::tokens::AccessToken;
 use overlay_core::network::Network;

@@ -8,7 +8,7 @@ use std::time::SystemTime;
 use futures::{StreamExt, stream};
 use overlay_client::Client;
 use overlay_cluster::tables::Origin;
-use overlay_cluster::tables::objects::is_object_name;
+use overlay_cluster::tables::names::is_object_name;
 use overlay_core::api::response::{Footer, QueryState};
 use overlay_core::plural::plural;
 use overlay_core::{TableSchema, observations};

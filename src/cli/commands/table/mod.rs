@@ -24,8 +24,8 @@ use std::collections::BTreeSet;
 
 use overlay_client::Client;
 use overlay_client::tables::new_change_id;
+use overlay_cluster::tables::names::is_object_name;
 use overlay_cluster::tables::networks::{listed_network, stored_network};
-use overlay_cluster::tables::objects::is_object_name;
 use overlay_cluster::tables::{Origin, Retention, TableEntry, TableVersion};
 use overlay_core::TableSchema;
 use overlay_core::api::failure::Failure;

@@ -13,7 +13,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::tables::objects::{ALERT_PREFIX, Object};
+use crate::tables::names::ALERT_PREFIX;
+use crate::tables::objects::Object;
 
 /// The maximum number of firing rows of an alert.
 pub const INSTANCES_MAX: usize = 250;

@@ -9,43 +9,15 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use overlay_core::PartitionId;
-use serde::{Deserialize, Serialize};
 
-use super::catalog::{Proposal, TableCatalog};
-use super::entry::{TableEntry, TablePartition};
+use super::entry::{LastChanges, SupersededPartition, TableEntry};
 use super::sources::Source;
+use super::version::{PARTITIONS_MAX, TablePartition};
 use super::version_vector::Stamp;
 
 /// The maximum number of superseded partitions in an entry, which suffices to rewrite the largest table once. Beyond
 /// it, the latest are omitted, and their rows are merged as if each side had inserted them.
-pub(super) const SUPERSEDED_MAX: usize = super::limits::PARTITIONS_MAX;
-
-/// A partition that was current earlier, and may still be so on the other side of a split.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct SupersededPartition {
-    pub removed_by: Stamp,
-    pub id: PartitionId,
-    /// See [`TablePartition::stamp`].
-    pub stamp: Option<Stamp>,
-}
-
-/// The last change of each kind that an entry includes, if there was one.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LastChanges {
-    pub tags: Option<Stamp>,
-    pub retention: Option<Stamp>,
-    /// The change that created the table or discarded all its rows.
-    pub discard: Option<Stamp>,
-    /// The statement that removed rows or columns. The other side of a split must not restore them unnoticed.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub removal: Option<Stamp>,
-    /// The change that opened a log, whose rows are in no partition of a common ancestor.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub log: Option<Stamp>,
-    /// The last change that was not a flush, if flushes have followed it. `None` means the entry's own change.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub write: Option<Stamp>,
-}
+pub(super) const SUPERSEDED_MAX: usize = PARTITIONS_MAX;
 
 /// Identifies one period in which a partition was current. The same rows can be written again later.
 type Written<'a> = (&'a Option<Stamp>, PartitionId);
@@ -79,38 +51,13 @@ pub fn remove_idle_sides(sides: &mut Vec<&TableEntry>) {
     sides.retain(|side| !all.iter().any(|other| side.adds_nothing_to(other)));
 }
 
-impl Proposal {
-    /// Records that the change only moves rows that table `name` has in `catalog`, and so is not a write of this side.
-    pub fn mark_as_flush(&mut self, catalog: &TableCatalog, name: &str) {
-        if let [parent] = catalog.entries(name) {
-            Arc::make_mut(&mut self.0[0].1).last_changes.write = Some(parent.last_write().clone());
-        }
-    }
-
-    /// Forgets the partitions that earlier changes superseded, and the logs that they settled. Call it if no member can
-    /// write to an earlier catalog.
-    pub fn forget_ancestors(&mut self) {
-        for (_, entry) in &mut self.0 {
-            if entry.superseded.is_empty() && entry.closed_logs.len() <= 1 {
-                continue;
-            }
-            let entry = Arc::make_mut(entry);
-            entry.superseded.retain(|old| old.removed_by == entry.stamp && entry.version.is_some());
-            // This change may have closed the last one.
-            let last = entry.closed_logs.pop();
-            entry.closed_logs.retain(|closed| !closed.is_settled());
-            entry.closed_logs.extend(last);
-        }
-    }
-}
-
 impl TableEntry {
     /// Returns whether a statement has removed rows or columns on this side of a split, unknown to `other`.
     pub fn has_removal_unknown_to(&self, other: &TableEntry) -> bool {
         self.last_changes.removal.as_ref().is_some_and(|stamp| !other.clock.includes(stamp))
     }
 
-    fn last_write(&self) -> &Stamp {
+    pub(super) fn last_write(&self) -> &Stamp {
         self.last_changes.write.as_ref().unwrap_or(&self.stamp)
     }
 
@@ -197,5 +144,28 @@ impl TableEntry {
         let stamps: BTreeSet<_> = latest.iter().map(|side| kind(&side.last_changes).clone()).collect();
         let stamp = if stamps.len() == 1 { stamps.into_iter().next().flatten() } else { Some(self.stamp.clone()) };
         (latest, stamp)
+    }
+
+    /// Takes over the closed logs of `sides`, each in the state of the side that has read the most of it.
+    fn inherit_closed_logs(&mut self, sides: &[&TableEntry]) {
+        for closed in sides.iter().flat_map(|side| &side.closed_logs) {
+            let id = closed.log.id;
+            let is_done_with_it = |side: &&TableEntry| {
+                side.clock.includes(&closed.log.opened_by)
+                    && side.log_with_id(id).is_none()
+                    && side.closed_log(id).is_none()
+            };
+            if self.closed_log(id).is_some() || sides.iter().any(is_done_with_it) {
+                continue;
+            }
+            let states = || sides.iter().filter_map(|side| side.closed_log(id));
+            let best = states().max_by_key(|state| (!state.is_gap, state.end(), Reverse(state.log.nodes.len())));
+            let mut merged = best.unwrap_or(closed).clone();
+            merged.has_later_edits = states().any(|state| state.has_later_edits);
+            for open in sides.iter().filter_map(|side| side.log_with_id(id)) {
+                merged.advance((open.first_segment, 0));
+            }
+            self.closed_logs.push(merged);
+        }
     }
 }

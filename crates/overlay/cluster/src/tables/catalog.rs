@@ -10,9 +10,12 @@ use std::sync::Arc;
 use overlay_core::{NodeId, PartitionId};
 use xxhash_rust::xxh3::Xxh3;
 
-use super::entry::{ChangeId, Origin, Receipt, TableEntry, TableVersion};
-use super::objects::is_object_name;
+use super::entry::{Origin, TableEntry};
+use super::error::TableError;
+use super::names::is_object_name;
 use super::patch::EntryPatch;
+use super::receipt::{ChangeId, Receipt};
+use super::version::TableVersion;
 use super::version_vector::Stamp;
 
 /// The maximum number of tombstones. Beyond it, the oldest is dropped, and a node that has been offline since that
@@ -366,6 +369,82 @@ impl TableCatalog {
         let entries: Option<Vec<_>> =
             patches.iter().map(|patch| Some((patch.name.clone(), self.decode(patch)?))).collect();
         entries.filter(|entries| !entries.is_empty()).map(Proposal)
+    }
+
+    // --- lookup ---
+
+    /// Returns the entry of a table, or `None` if it does not exist.
+    ///
+    /// # Errors
+    /// Returns [`TableError::Conflict`] if the table has an unresolved conflict.
+    pub fn get(&self, name: &str) -> Result<Option<&TableEntry>, TableError> {
+        match self.entries(name) {
+            entries if is_removed(entries) => Ok(None),
+            entries => match effective_entry(entries) {
+                Some(entry) => Ok(Some(entry)),
+                None => Err(TableError::Conflict { name: name.to_owned(), sides: self.sides(name).join(", ") }),
+            },
+        }
+    }
+
+    /// Returns the entry of a table that exists and is not in conflict.
+    pub fn entry(&self, name: &str) -> Option<&TableEntry> {
+        self.get(name).ok().flatten()
+    }
+
+    /// Returns the current version of a table that exists and is not in conflict.
+    pub fn current_version(&self, name: &str) -> Option<&TableVersion> {
+        self.entry(name)?.current()
+    }
+
+    /// Returns whether a table has concurrent changes that have not been reconciled.
+    pub fn is_in_conflict(&self, name: &str) -> bool {
+        !self.is_absent(name) && effective_entry(self.entries(name)).is_none()
+    }
+
+    /// Returns whether a table was never created, or was removed by every side.
+    pub fn is_absent(&self, name: &str) -> bool {
+        is_removed(self.entries(name))
+    }
+
+    /// Returns the entry of a table that must exist and have no conflict.
+    pub fn get_existing(&self, name: &str) -> Result<&TableEntry, TableError> {
+        self.get(name)?.ok_or_else(|| TableError::Unknown(name.to_owned()))
+    }
+
+    /// Fails with [`TableError::IsView`] if `name` is a view.
+    pub fn check_not_view(&self, name: &str) -> Result<(), TableError> {
+        match self.get(name) {
+            Ok(Some(entry)) if entry.view().is_some() => Err(TableError::IsView(name.to_owned())),
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns the entry that has the history of a table, which may be a tombstone. A table in conflict has none.
+    pub fn latest(&self, name: &str) -> Option<&TableEntry> {
+        effective_entry(self.entries(name))
+    }
+
+    /// Returns the sides of a conflict in the order in which they are merged: by the time of their last change, with
+    /// the side named `keep` last.
+    pub fn conflict(&self, name: &str, keep: Option<&str>) -> Result<Vec<&TableEntry>, TableError> {
+        match self.get(name) {
+            Ok(None) => return Err(TableError::Unknown(name.to_owned())),
+            Ok(Some(_)) => return Err(TableError::NoConflict(name.to_owned())),
+            Err(_) => {}
+        }
+        let names = self.sides(name);
+        if let Some(side) = keep.filter(|keep| !names.iter().any(|name| name == keep)) {
+            let side = side.chars().take(64).collect();
+            return Err(TableError::UnknownSide { name: name.to_owned(), side, sides: names.join(", ") });
+        }
+        let mut sides: Vec<_> = names.iter().zip(self.entries(name)).collect();
+        sides.sort_by_key(|(side, entry)| (Some(side.as_str()) == keep, entry.changed_at));
+        Ok(sides.into_iter().map(|(_, entry)| &**entry).collect())
+    }
+
+    fn sides(&self, name: &str) -> Vec<String> {
+        side_names(self.entries(name).iter().map(Arc::as_ref))
     }
 }
 

@@ -6,22 +6,12 @@
 //!
 //! Invariant: no statement removes or changes rows while a table has a gap, so adding its rows reverts nothing.
 
-use std::cmp::Reverse;
-use std::sync::Arc;
-
 use overlay_core::ids::join_ids;
 use overlay_core::stats::Bounds;
 use overlay_core::{Date, NodeId, PartitionId};
 use serde::{Deserialize, Serialize};
 
-use super::catalog::{Proposal, TableCatalog};
-use super::entry::{ChangeSummary, TableEntry};
 use super::log::TableLog;
-use super::writes::{Author, PartitionWrite, TableError};
-
-/// The maximum number of closed logs of a table. Each recovery without one of the copies adds one, and so does each
-/// log that is closed during a split.
-pub(super) const CLOSED_LOGS_MAX: usize = 16;
 
 /// The start of a gap whose oldest row is unknown: the year 1900, in Unix seconds.
 pub const EARLIEST_LOST_S: i64 = -2_208_988_800;
@@ -167,146 +157,5 @@ pub fn describe_times(times_s: Bounds<i64>) -> String {
         format!("on {first}")
     } else {
         format!("from {first} to {last}")
-    }
-}
-
-impl Proposal {
-    /// Records how much of the log that the change closes has been read.
-    pub fn add_closed_log(&mut self, closed: ClosedLog) {
-        let logs = &mut Arc::make_mut(&mut self.0[0].1).closed_logs;
-        logs.retain(|other| other.log.id != closed.log.id);
-        while logs.len() >= CLOSED_LOGS_MAX {
-            // The other side of a split knows only the oldest ones, so a merge compares those.
-            let settled = logs.iter().rposition(ClosedLog::is_settled);
-            let complete = logs.iter().position(|other| !other.is_gap);
-            let dropped = logs.remove(settled.or(complete).unwrap_or(0));
-            if dropped.is_gap {
-                // A gap without nodes stands for both, and only an operator can end it.
-                logs[0].log.nodes.clear();
-                logs[0].lost_s = logs[0].lost_s.zip(dropped.lost_s).map(|(kept, other)| kept.hull(other));
-                logs[0].partition = None;
-            }
-        }
-        logs.push(closed);
-    }
-
-    /// Records that further copies of a closed log have been read.
-    pub fn update_closed_log(&mut self, closed: &ClosedLog) {
-        let logs = &mut Arc::make_mut(&mut self.0[0].1).closed_logs;
-        if let Some(listed) = logs.iter_mut().find(|listed| listed.log.id == closed.log.id) {
-            listed.clone_from(closed);
-        }
-    }
-
-    /// Adds a gap with a random `id`, unless the table has the same one.
-    fn add_gap(&mut self, id: u64, lost: LostRows) {
-        let entry = &self.0[0].1;
-        if entry.closed_logs.iter().any(|gap| gap.is_gap && gap.log.nodes.is_empty() && gap.lost_rows() == lost) {
-            return;
-        }
-        let log = TableLog::new(id, entry.stamp.clone(), Vec::new());
-        self.add_closed_log(ClosedLog { lost_s: lost.times_s, partition: lost.partition, ..ClosedLog::unread(&log) });
-    }
-
-    /// Gives up the rows that are missing from the table.
-    pub fn abandon_gaps(&mut self) {
-        Arc::make_mut(&mut self.0[0].1).closed_logs.retain(|closed| !closed.is_gap);
-    }
-}
-
-impl TableCatalog {
-    /// Proposes to replace a damaged partition by a gap with its times, if the table still has it.
-    pub fn replace_by_gap(&self, name: &str, id: PartitionId, author: &Author) -> Result<Proposal, TableError> {
-        let entry = self.get_existing(name)?;
-        let version = entry.current().ok_or_else(|| TableError::Unknown(name.to_owned()))?;
-        let (lost, partitions): (Vec<_>, Vec<_>) =
-            version.partitions.iter().cloned().partition(|partition| partition.metadata.id == id);
-        let write = PartitionWrite { partitions, is_complete: true, ..PartitionWrite::new(version.schema.clone()) };
-        let mut proposal = self.write(name, write, author)?;
-        if let Some(lost) = lost.first() {
-            let times_s = lost.metadata.stats.as_ref().and_then(|stats| stats.time_bounds(&version.schema));
-            proposal.add_gap(author.change.0, LostRows { times_s, partition: Some(id) });
-        }
-        Ok(proposal)
-    }
-
-    /// Proposes to add a gap for each of `losses`.
-    pub fn mark_lost(&self, name: &str, losses: &[LostRows], author: &Author) -> Result<Proposal, TableError> {
-        self.get_existing(name)?;
-        self.check_not_view(name)?;
-        let entry = self.successor(name, author);
-        let mut proposal = self.build_proposal([(name, entry)], author, ChangeSummary::default());
-        for (index, lost) in losses.iter().enumerate() {
-            proposal.add_gap(author.change.0.wrapping_add(index as u64), *lost);
-        }
-        Ok(proposal)
-    }
-
-    /// Proposes to record that further copies of a closed log have been read, and had no rows to add.
-    pub fn update_closed_log(&self, name: &str, closed: &ClosedLog, author: &Author) -> Result<Proposal, TableError> {
-        self.get_existing(name)?;
-        let entry = self.successor(name, author);
-        let mut proposal = self.build_proposal([(name, entry)], author, ChangeSummary::default());
-        proposal.update_closed_log(closed);
-        proposal.mark_as_flush(self, name);
-        Ok(proposal)
-    }
-
-    /// Returns the logs whose rows may be missing, under the names of [`TableCatalog::tables`].
-    pub fn gaps(&self) -> Vec<(String, &TableLog)> {
-        self.logs_of_sides(|entry| entry.gaps().collect())
-    }
-
-    /// Returns the ids of the closed logs whose copies on `node` must be kept.
-    pub fn closed_logs_on(&self, node: &NodeId) -> impl Iterator<Item = u64> {
-        let closed = self.iter().flat_map(|(_, entries)| entries).flat_map(|entry| &entry.closed_logs);
-        closed.filter(move |closed| closed.log.nodes.contains(node)).map(|closed| closed.log.id)
-    }
-}
-
-impl TableEntry {
-    /// Returns the logs whose rows may be missing.
-    pub fn gaps(&self) -> impl Iterator<Item = &TableLog> {
-        self.closed_logs.iter().filter(|closed| closed.is_gap).map(|closed| &closed.log)
-    }
-
-    /// Returns the oldest gap.
-    pub fn first_gap(&self) -> Option<&ClosedLog> {
-        self.closed_logs.iter().find(|closed| closed.is_gap)
-    }
-
-    /// Returns the closed log with this id.
-    pub fn closed_log(&self, id: u64) -> Option<&ClosedLog> {
-        self.closed_logs.iter().find(|closed| closed.log.id == id)
-    }
-
-    /// Sets [`ClosedLog::has_later_edits`].
-    pub(super) fn record_edit(&mut self) {
-        for closed in &mut self.closed_logs {
-            closed.has_later_edits = true;
-        }
-    }
-
-    /// Takes over the closed logs of `sides`, each in the state of the side that has read the most of it.
-    pub(super) fn inherit_closed_logs(&mut self, sides: &[&TableEntry]) {
-        for closed in sides.iter().flat_map(|side| &side.closed_logs) {
-            let id = closed.log.id;
-            let is_done_with_it = |side: &&TableEntry| {
-                side.clock.includes(&closed.log.opened_by)
-                    && side.log_with_id(id).is_none()
-                    && side.closed_log(id).is_none()
-            };
-            if self.closed_log(id).is_some() || sides.iter().any(is_done_with_it) {
-                continue;
-            }
-            let states = || sides.iter().filter_map(|side| side.closed_log(id));
-            let best = states().max_by_key(|state| (!state.is_gap, state.end(), Reverse(state.log.nodes.len())));
-            let mut merged = best.unwrap_or(closed).clone();
-            merged.has_later_edits = states().any(|state| state.has_later_edits);
-            for open in sides.iter().filter_map(|side| side.log_with_id(id)) {
-                merged.advance((open.first_segment, 0));
-            }
-            self.closed_logs.push(merged);
-        }
     }
 }

@@ -2,7 +2,7 @@ use overlay_core::row_counts::RowCounts;
 use overlay_core::{NodeId, observations};
 
 use super::ancestry::remove_idle_sides;
-use super::closed_log::CLOSED_LOGS_MAX;
+use super::log_changes::CLOSED_LOGS_MAX;
 use super::tests::{Replica, day, table_write};
 use super::*;
 

@@ -11,20 +11,20 @@
 //! - A job never crosses the boundary of a team's dates, so every row stays with its team.
 //! - Every job reduces the number of partitions or of uncompacted rows, so compaction ends.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use overlay_core::stats::Bounds;
 use overlay_core::table::Granularity;
-use overlay_core::{DateRange, TableSchema, Team, memory};
+use overlay_core::{DateRange, PartitionId, TableSchema, Team, memory};
 
-use super::catalog::TableCatalog;
-use super::entry::{TableEntry, TablePartition, TableVersion};
+use super::catalog::{Proposal, TableCatalog};
+use super::entry::TableEntry;
+use super::error::TableError;
 use super::history::ChangeKind;
-
-/// The start of the name of a table that is being restored. It is not compacted, because an interrupted restore
-/// continues by comparing the ids of partitions.
-pub const RESTORING_PREFIX: &str = "restoring_";
+use super::names::RESTORING_PREFIX;
+use super::successor::Author;
+use super::version::{TablePartition, TableVersion};
 
 /// The intended size of a partition on a large machine. A *size* is a number of rows, in which wide rows count more; see
 /// [`size`].
@@ -109,6 +109,42 @@ impl TableCatalog {
             CompactionJob { table: name.to_owned(), schema, inputs }
         };
         due_inputs(entry, teams).unwrap_or_default().into_iter().map(job).collect()
+    }
+
+    /// Proposes to replace the inputs of `job` by `outputs`, which have the same rows, in the latest versions that have
+    /// them all. Returns `None` if the current version is not one of those.
+    ///
+    /// The change creates neither a version nor a receipt, because they would displace those of the user's writes.
+    ///
+    /// # Errors
+    /// Fails if the table has a conflict, or if additional partitions exceed a limit of the catalog.
+    pub fn compact(
+        &self,
+        job: &CompactionJob,
+        outputs: &[TablePartition],
+        author: &Author,
+    ) -> Result<Option<Proposal>, TableError> {
+        if !self.get(&job.table)?.and_then(TableEntry::current).is_some_and(|version| job.applies_to(version)) {
+            return Ok(None);
+        }
+        let mut entry = self.successor(&job.table, author);
+        // A compaction that follows a flush is no write either.
+        if let [parent] = self.entries(&job.table) {
+            entry.last_changes.write.clone_from(&parent.last_changes.write);
+        }
+        entry.retain_inputs(job, outputs);
+        let inputs: BTreeSet<PartitionId> = job.inputs.iter().map(|input| input.metadata.id).collect();
+        let stamped = |output: &TablePartition| TablePartition { stamp: Some(entry.stamp.clone()), ..output.clone() };
+        if let Some(version) = &mut entry.version {
+            version.partitions.retain(|partition| !inputs.contains(&partition.metadata.id));
+            version.partitions.extend(outputs.iter().map(stamped));
+            version.partitions.sort_by_key(|partition| partition.metadata.id);
+        }
+        if outputs.len() > inputs.len() {
+            self.check_limits(&job.table, &entry)?;
+        }
+        entry.record_superseded(self.entries(&job.table));
+        Ok(Some(self.within_limits(vec![(job.table.clone(), entry)], author)))
     }
 }
 
@@ -239,6 +275,23 @@ fn length_s(unit: Granularity) -> i64 {
         Granularity::Day => 86_400,
         Granularity::Month => 30 * 86_400,
         Granularity::Year => 365 * 86_400,
+    }
+}
+
+impl TableEntry {
+    /// Keeps the inputs of `job` in the earlier versions that cannot share its `outputs` with the current one.
+    fn retain_inputs(&mut self, job: &CompactionJob, outputs: &[TablePartition]) {
+        let sharing = self.schemas_with(&job.inputs).iter().take_while(|schema| schema.extends(&job.schema)).count();
+        let index = self.history.changes.len().checked_sub(sharing);
+        let change = index.and_then(|index| self.history.changes.get_mut(index));
+        let Some(before) = change.and_then(|change| Arc::make_mut(change).before.as_mut()) else { return };
+        for input in &job.inputs {
+            if !before.added.remove(&input.metadata.id) {
+                before.removed.push(TablePartition { stamp: None, ..input.clone() });
+            }
+        }
+        before.removed.sort_by_key(|partition| partition.metadata.id);
+        before.added.extend(outputs.iter().map(|output| output.metadata.id));
     }
 }
 

@@ -1,31 +1,13 @@
-//! Declares air-quality columns, and finds the tables on which the views of a table depend.
+//! Finds the tables on which the views of a table depend.
 
 use overlay_core::TableSchema;
-use overlay_core::declaration::Declaration;
 use overlay_core::supporting::{self, SupportingKind};
 
-use super::catalog::{Proposal, TableCatalog};
+use super::catalog::TableCatalog;
 use super::entry::TableEntry;
-use super::writes::{Author, PartitionWrite, TableError};
+use super::error::TableError;
 
 impl TableCatalog {
-    /// Proposes a version of a table that has the same rows and another declaration, or none.
-    pub fn declare(
-        &self,
-        name: &str,
-        declaration: Option<&Declaration>,
-        author: &Author,
-    ) -> Result<Proposal, TableError> {
-        self.check_not_view(name)?;
-        let invalid = |reason: String| TableError::InvalidDeclaration { name: name.to_owned(), reason };
-        let schema = self.current_schema(name)?.with_declaration(declaration).map_err(|error| invalid(error.0))?;
-        if let Some((declaration, sites)) = declaration.zip(schema.sites_table()) {
-            let checked = declaration.check_sites(self.current_schema(sites)?);
-            checked.map_err(|reason| invalid(format!("in table {sites:?}, {reason}")))?;
-        }
-        self.write(name, PartitionWrite::new(schema), author)
-    }
-
     /// Returns the kinds of supporting tables that the table `name` has.
     ///
     /// # Errors
@@ -71,10 +53,5 @@ impl TableCatalog {
             }
         }
         Ok(())
-    }
-
-    fn current_schema(&self, name: &str) -> Result<&TableSchema, TableError> {
-        let version = self.get_existing(name)?.current().ok_or_else(|| TableError::Unknown(name.to_owned()))?;
-        Ok(&version.schema)
     }
 }

@@ -4,8 +4,9 @@ use fastrand::Rng;
 use overlay_core::observations;
 use overlay_core::row_counts::RowCounts;
 
-use super::limits::{CHANGES_MAX, PARTITIONS_MAX};
+use super::history::CHANGES_MAX;
 use super::tests::{Replica, day, format_partitions, table_write};
+use super::version::PARTITIONS_MAX;
 use super::*;
 
 const MINUTE_MS: u64 = 60_000;

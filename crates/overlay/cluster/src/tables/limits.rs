@@ -5,22 +5,18 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::catalog::{Proposal, TableCatalog, is_removed};
-use super::entry::{ChangeSummary, TableEntry, TablePartition, TableVersion};
-use super::history::{Change, TruncationReason};
+use super::entry::TableEntry;
+use super::error::TableError;
+use super::history::{CHANGES_MAX, Change, TruncationReason};
+use super::receipt::{ChangeSummary, Receipt};
 use super::sources::SOURCE_BYTES;
-use super::writes::{Author, TableError};
+use super::successor::Author;
+use super::version::{PARTITIONS_MAX, RETAINED_PARTITIONS_MAX, TablePartition, TableVersion};
 
 /// The maximum number of tables. Every query takes a snapshot of all of them.
 pub(super) const TABLES_MAX: usize = 1000;
-/// The maximum number of partitions in the current versions of all tables.
-pub(super) const PARTITIONS_MAX: usize = 10_000;
-/// The maximum number of partitions including those of the histories, which suffices to replace every table once. The
-/// placement and the announcements list all of them.
-pub(super) const RETAINED_PARTITIONS_MAX: usize = 2 * PARTITIONS_MAX;
 /// The maximum size of the metadata of all tables, in bytes. Every entry must fit in one 16 MiB message.
 const METADATA_BYTES_MAX: usize = 12 << 20;
-/// The maximum number of changes in the history of a table.
-pub(super) const CHANGES_MAX: usize = 1000;
 /// The rows in a table's history may be this many times as large as the table or its largest change.
 const HISTORY_SIZE_FACTOR: u64 = 4;
 /// The size as CSV, in bytes, that the rows in a table's history may always have.
@@ -59,6 +55,22 @@ impl TableCatalog {
             ))),
             None => Ok(()),
         }
+    }
+
+    /// Returns the proposal of `entries`, each with the receipt of the change, within the limits.
+    pub(super) fn build_proposal<const N: usize>(
+        &self,
+        entries: [(&str, TableEntry); N],
+        author: &Author,
+        summary: ChangeSummary,
+    ) -> Proposal {
+        let complete = |(name, mut entry): (&str, TableEntry)| {
+            entry.add_receipts([Receipt { change: author.change, summary: summary.clone() }]);
+            entry.uploads.retain(|upload| entry.receipts.iter().any(|receipt| receipt.change == upload.change));
+            entry.record_superseded(self.entries(name));
+            (name.to_owned(), entry)
+        };
+        self.within_limits(entries.map(complete).into(), author)
     }
 
     /// Returns the proposal of `entries`, with as much history dropped as the limits require. If the catalog as a whole

@@ -4,39 +4,16 @@
 
 use std::sync::Arc;
 
+use overlay_core::air_index::AirIndex;
 use overlay_core::network::{ADDED_TABLES_MAX, Network};
-use overlay_core::supporting::MOVING_KINDS;
 
 use super::catalog::{Proposal, TableCatalog};
 use super::entry::TableEntry;
-use super::objects::{NETWORK_PREFIX, Object, PUBLICATION_PREFIX, document};
-use super::writes::{Author, TableError};
-
-/// The maximum length of a network's name, which is 63 with the prefix of its entry.
-const NAME_BYTES_MAX: usize = 63 - NETWORK_PREFIX.len();
-
-/// The reason why a change would break a network.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum NetworkError {
-    #[error("table {0:?} cannot be added to itself")]
-    SameTable(String),
-    #[error("table {table:?} is in the network {network}; first run `overlay network {network} --remove {added}`")]
-    InNetwork { table: String, network: String, added: String },
-    #[error("table {table:?} is in the network {network}; use the name {network} instead")]
-    IsAdded { table: String, network: String },
-    #[error("table {table:?} was not added to {network}; see `overlay network`")]
-    NotAdded { table: String, network: String },
-    #[error("table {0:?} has a public page; first run `overlay publish {0} --remove`")]
-    Published(String),
-    #[error("the network {0} has {ADDED_TABLES_MAX} added tables, which is the limit; remove one first")]
-    Full(String),
-    #[error("the name {0:?} is too long for a network; choose one of up to {NAME_BYTES_MAX} characters")]
-    LongName(String),
-}
-
-impl Object for Network {
-    const PREFIX: &'static str = NETWORK_PREFIX;
-}
+use super::error::{NAME_BYTES_MAX, NetworkError, TableError};
+use super::names::{NETWORK_PREFIX, PUBLICATION_PREFIX};
+use super::objects::document;
+use super::successor::Author;
+use crate::publications::Publication;
 
 /// Returns the network that the entry `name` stores, if it stores one.
 pub fn stored_network(name: &str, entry: &TableEntry) -> Option<Network> {
@@ -50,6 +27,24 @@ pub fn stored_network(name: &str, entry: &TableEntry) -> Option<Network> {
 pub fn listed_network(entries: &[(String, TableEntry)], table: &str) -> Option<Network> {
     let stored = Vec::from_iter(entries.iter().filter_map(|(name, entry)| stored_network(name, entry)));
     Network::find(&stored, table).cloned()
+}
+
+impl Publication {
+    /// Returns the page with the index of the chosen jurisdiction. Until there is one, a page keeps its first index.
+    pub fn following(mut self, catalog: &TableCatalog) -> Publication {
+        if let Some(chosen) = catalog.network_of(&self.table).rules.chosen {
+            self.index = chosen.index();
+        }
+        self
+    }
+
+    /// Returns the index that a new or changed page of `table` gets.
+    pub fn index_for(table: &str, catalog: &TableCatalog) -> AirIndex {
+        match catalog.object::<Publication>(table) {
+            Some(page) => page.following(catalog).index,
+            None => catalog.network_of(table).rules.jurisdiction().index(),
+        }
+    }
 }
 
 impl Proposal {
@@ -113,19 +108,6 @@ impl TableCatalog {
             network.rules.implied = brought.chosen.or(brought.implied);
         }
         Ok(network)
-    }
-
-    /// Proposes to add `table` to the network `name`, and to remove its [`MOVING_KINDS`], which the caller has copied.
-    pub fn add_to_network(&self, name: &str, table: &str, author: &Author) -> Result<Proposal, TableError> {
-        let mut proposal = self.put_object(name, Some(&self.network_with(name, table)?), author)?;
-        for supporting in MOVING_KINDS.map(|kind| kind.table_name(table)) {
-            if self.is_absent(&supporting) {
-                continue;
-            }
-            let removal = self.with_committed(&proposal).remove_one(&supporting, author);
-            proposal.0.extend(removal.0);
-        }
-        Ok(proposal)
     }
 
     /// Returns the network `name` as it would be without the added `table`, or `None` if it would need no record.

@@ -12,20 +12,14 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::catalog::{Proposal, TableCatalog};
-use super::entry::{ChangeSummary, TableEntry, TableVersion};
+use super::entry::TableEntry;
+use super::error::TableError;
 use super::history::History;
-use super::writes::{Author, TableError};
+use super::names::{NETWORK_PREFIX, PUBLICATION_PREFIX};
+use super::receipt::ChangeSummary;
+use super::successor::Author;
+use super::version::TableVersion;
 use crate::publications::Publication;
-
-pub(crate) const ALERT_PREFIX: &str = "overlay_alert_";
-pub(crate) const JOB_PREFIX: &str = "overlay_job_";
-pub(crate) const PUBLICATION_PREFIX: &str = "overlay_public_";
-pub(crate) const NETWORK_PREFIX: &str = "overlay_network_";
-pub(crate) const SUBSCRIPTION_PREFIX: &str = "overlay_broker_";
-pub(crate) const NOTIFICATION_PREFIX: &str = "overlay_notify_";
-pub(crate) const MAPPING_PREFIX: &str = "overlay_mapping_";
-/// Starts the name of the object that has the instruments of a table's devices.
-pub const INSTRUMENTS_PREFIX: &str = "overlay_instruments_";
 
 /// A kind of object in the catalog.
 pub trait Object: Serialize + DeserializeOwned {
@@ -33,20 +27,12 @@ pub trait Object: Serialize + DeserializeOwned {
     const PREFIX: &'static str;
 }
 
-/// Returns whether the name of an entry is reserved for an object.
-pub fn is_object_name(name: &str) -> bool {
-    [
-        ALERT_PREFIX,
-        JOB_PREFIX,
-        PUBLICATION_PREFIX,
-        NETWORK_PREFIX,
-        SUBSCRIPTION_PREFIX,
-        NOTIFICATION_PREFIX,
-        MAPPING_PREFIX,
-        INSTRUMENTS_PREFIX,
-    ]
-    .iter()
-    .any(|prefix| name.starts_with(prefix))
+impl Object for Network {
+    const PREFIX: &'static str = NETWORK_PREFIX;
+}
+
+impl Object for Publication {
+    const PREFIX: &'static str = PUBLICATION_PREFIX;
 }
 
 impl TableCatalog {

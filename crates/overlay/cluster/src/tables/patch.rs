@@ -7,14 +7,14 @@ use std::sync::Arc;
 use overlay_core::{Date, NodeId, PartitionId, TableSchema, observations};
 use serde::{Deserialize, Serialize};
 
-use super::ancestry::{LastChanges, SupersededPartition};
 use super::closed_log::ClosedLog;
-use super::entry::{Origin, Receipt, TableEntry, TablePartition, TableVersion, have_same_content};
-use super::history::{Change, History, Truncation};
-use super::limits::{CHANGES_MAX, RETAINED_PARTITIONS_MAX};
+use super::entry::{LastChanges, Origin, SupersededPartition, TableEntry};
+use super::history::{CHANGES_MAX, Change, History, Truncation};
 use super::log::TableLog;
+use super::receipt::Receipt;
 use super::retention::{Expiry, Retention};
 use super::sources::{KeyedUpload, SOURCE_BYTES, Source};
+use super::version::{RETAINED_PARTITIONS_MAX, TablePartition, TableVersion, have_same_content};
 use super::version_vector::Stamp;
 
 /// An entry, encoded relative to an earlier entry `base` of the same table.

@@ -3,11 +3,9 @@
 //! Invariant: a record ends with the rows that it stands for. In contrast, a [`Receipt`](super::Receipt) outlives them,
 //! because a late retry of one request must not undo a removal.
 
-use std::collections::BTreeSet;
-
 use serde::{Deserialize, Serialize};
 
-use super::entry::{ChangeId, TableEntry};
+use super::receipt::ChangeId;
 
 /// The encoded size of a [`Source`], in bytes.
 pub(super) const SOURCE_BYTES: usize = 24;
@@ -58,35 +56,4 @@ pub struct KeyedUpload {
     pub oldest_unix_s: Option<i64>,
     /// Whether some of the rows have expired since, while others remain.
     pub is_partly_expired: bool,
-}
-
-impl TableEntry {
-    /// Returns the digests of the imported files.
-    pub fn source_digests(&self) -> BTreeSet<u64> {
-        self.sources.iter().map(|source| source.digest).collect()
-    }
-
-    /// Forgets all files and uploads, because the entry's change discards their rows.
-    pub(super) fn forget_sources(&mut self) {
-        self.sources.clear();
-        self.uploads.clear();
-        self.last_changes.discard = Some(self.stamp.clone());
-    }
-
-    /// Forgets the files and uploads whose rows were all older than the oldest remaining row.
-    pub(super) fn forget_expired_sources(&mut self) {
-        let Some(version) = self.current().filter(|version| !version.partitions.is_empty()) else {
-            return self.forget_sources();
-        };
-        let times = version.partitions.iter().map(|partition| partition.oldest_unix_s(&version.schema));
-        let Some(oldest_s) = times.min().flatten() else { return };
-        let is_gone = |time_s: Option<i64>| time_s.is_some_and(|time_s| time_s < oldest_s);
-        self.sources.retain(|source| !is_gone(source.newest_unix_s));
-        let remaining = self.uploads.iter().filter(|upload| !is_gone(upload.source.newest_unix_s));
-        let marked = remaining.map(|upload| KeyedUpload {
-            is_partly_expired: upload.is_partly_expired || is_gone(upload.oldest_unix_s),
-            ..*upload
-        });
-        self.uploads = marked.collect();
-    }
 }

@@ -7,7 +7,8 @@ use overlay_core::{Date, PartitionId, observations};
 use super::ancestry::{SUPERSEDED_MAX, common_ancestor};
 use super::catalog::TOMBSTONES_MAX;
 use super::entry::RECEIPTS_MAX;
-use super::limits::{PARTITIONS_MAX, TABLES_MAX};
+use super::limits::TABLES_MAX;
+use super::version::PARTITIONS_MAX;
 use super::*;
 use crate::routing::KnownPartition;
 

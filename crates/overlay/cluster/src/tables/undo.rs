@@ -11,12 +11,15 @@ use overlay_core::table::TableDefinition;
 
 use super::catalog::{Proposal, TableCatalog};
 use super::closed_log::ClosedLog;
-use super::entry::{ChangeSummary, TableEntry, TablePartition, TableVersion, have_same_content};
+use super::entry::TableEntry;
+use super::error::TableError;
 use super::history::{Change, ChangeKind};
 use super::log::TableLog;
+use super::receipt::ChangeSummary;
 use super::retention::Expiry;
 use super::sources::Source;
-use super::writes::{Author, TableError};
+use super::successor::Author;
+use super::version::{TablePartition, TableVersion, have_same_content};
 
 /// A change to revert, with the three versions to compare. A version is `None` if the table did not exist.
 pub struct Undo<'a> {

@@ -3,121 +3,25 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use overlay_core::api::failure::Failure;
-use overlay_core::api::reason::Reason;
-use overlay_core::api::sql_state::SqlState;
+use overlay_core::declaration::Declaration;
 use overlay_core::row_counts::RowCounts;
 use overlay_core::supporting::MOVING_KINDS;
-use overlay_core::view::not_a_table_message;
-use overlay_core::{DateRange, NodeId, PartitionId, TableSchema};
+use overlay_core::{DateRange, PartitionId, TableSchema};
 
-use super::ancestry::LastChanges;
-use super::catalog::{Proposal, TableCatalog, effective_entry, is_removed, side_names};
-use super::compaction::CompactionJob;
-use super::entry::{ChangeId, ChangeSummary, Origin, Receipt, TableEntry, TablePartition, TableVersion};
+use super::catalog::{Proposal, TableCatalog};
+use super::entry::TableEntry;
+use super::error::TableError;
 use super::history::{ChangeKind, History, TruncationReason};
-use super::networks::NetworkError;
+use super::receipt::ChangeSummary;
 use super::retention::{Expiry, Retention};
 use super::sources::{IdempotencyKey, KeyedUpload, Source};
-use super::version_vector::{Stamp, WriterId};
+use super::successor::Author;
+use super::version::{TablePartition, TableVersion};
+use super::version_vector::Stamp;
 use crate::routing::KnownPartition;
 
 const TAGS_MAX: usize = 32;
 const TAG_BYTES_MAX: usize = 64;
-
-/// The reason why a write is rejected.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum TableError {
-    #[error("table {0:?} does not exist; see `overlay table list`")]
-    Unknown(String),
-    #[error("table {0:?} already exists")]
-    AlreadyExists(String),
-    #[error("{}", not_a_table_message(.0))]
-    IsView(String),
-    #[error("table {name:?} has conflicting changes by {sides}")]
-    Conflict { name: String, sides: String },
-    #[error("table {0:?} has no conflict to resolve")]
-    NoConflict(String),
-    #[error("the conflict in table {name:?} has no side {side:?}; its sides are {sides}")]
-    UnknownSide { name: String, side: String, sides: String },
-    #[error("table {0:?} has no time column, so its rows have no age; import it with --time")]
-    NoTimeColumn(String),
-    #[error("the history of table {name:?} has no change {change}; see `overlay table history {name}`")]
-    UnknownChange { name: String, change: String },
-    #[error("{0}")]
-    CannotUndo(String),
-    #[error("cannot declare table {name:?}: {reason}")]
-    InvalidDeclaration { name: String, reason: String },
-    #[error(
-        "table {name:?} describes the sites of table {declared:?}, whose declaration would no longer fit; \
-         change that first with `overlay table declare {declared}`"
-    )]
-    DescribesSites { name: String, declared: String },
-    #[error("table {name:?} is a part of {network}; change its rows with DELETE or UPDATE instead")]
-    IsSupporting { name: String, network: String },
-    #[error(transparent)]
-    Network(#[from] NetworkError),
-    #[error("{0}")]
-    LimitExceeded(String),
-}
-
-impl From<TableError> for Failure {
-    fn from(error: TableError) -> Failure {
-        let (reason, state) = match error {
-            TableError::Unknown(_) => (Reason::InvalidTableRequest, Some(SqlState::UndefinedTable)),
-            TableError::AlreadyExists(_) => (Reason::InvalidTableRequest, Some(SqlState::DuplicateTable)),
-            TableError::IsView(_) => (Reason::InvalidTableRequest, Some(SqlState::WrongObjectType)),
-            TableError::Conflict { .. } => (Reason::TableConflict, None),
-            TableError::CannotUndo(_) => (Reason::CannotUndo, None),
-            TableError::LimitExceeded(_) => (Reason::CatalogLimit, None),
-            TableError::NoConflict(_)
-            | TableError::UnknownSide { .. }
-            | TableError::NoTimeColumn(_)
-            | TableError::Network(_)
-            | TableError::UnknownChange { .. }
-            | TableError::IsSupporting { .. }
-            | TableError::InvalidDeclaration { .. }
-            | TableError::DescribesSites { .. } => (Reason::InvalidTableRequest, None),
-        };
-        Failure::new(reason, error.to_string()).with_state(state)
-    }
-}
-
-/// The origin of a change.
-#[derive(Debug, Clone)]
-pub struct Author {
-    pub node: NodeId,
-    pub writer: WriterId,
-    pub change: ChangeId,
-    /// Milliseconds of Unix time.
-    pub unix_ms: u64,
-    /// The name of the caller's token, or `(operator)`. Empty if the node acts by itself.
-    pub user: String,
-    /// The operation to record in the history, if it is not the one that the catalog's method implies.
-    pub kind: Option<ChangeKind>,
-    /// The Unix times in milliseconds at which the first and the last row arrived, if they come from a log. The first is
-    /// 0 if it is unknown.
-    pub arrival_ms: Option<(u64, u64)>,
-    /// Whether earlier versions are retained at all.
-    pub keeps_history: bool,
-}
-
-impl Author {
-    /// Creates the author of a change that no user has requested.
-    pub fn new(node: NodeId, writer: WriterId, change: ChangeId, unix_ms: u64) -> Author {
-        Author { node, writer, change, unix_ms, user: String::new(), kind: None, arrival_ms: None, keeps_history: true }
-    }
-
-    /// Sets the user that the history shows.
-    pub fn by(self, user: &str) -> Author {
-        Author { user: user.to_owned(), ..self }
-    }
-
-    /// Sets the operation that the history shows.
-    pub fn doing(self, kind: ChangeKind) -> Author {
-        Author { kind: Some(kind), ..self }
-    }
-}
 
 /// The partitions of a write.
 #[derive(Debug, Clone)]
@@ -202,77 +106,6 @@ impl ChangeSummary {
 }
 
 impl TableCatalog {
-    /// Returns the entry that makes `version` the only version of a table.
-    pub fn initial_entry(&self, name: &str, version: TableVersion, origin: Origin, author: &Author) -> TableEntry {
-        // The partitions get no stamp, so that two sides that adopt the same files have them as their ancestor.
-        TableEntry {
-            origin,
-            version: Some(version),
-            history: History::default(),
-            last_changes: LastChanges::default(),
-            ..self.tombstone(name, author)
-        }
-    }
-
-    /// Returns the catalog with the configured table `name` in it, against which the first write to that table is
-    /// planned. The write's entry includes the added one, so the adoption takes effect only together with the write.
-    pub fn with_adopted(&self, name: &str, version: TableVersion, author: &Author) -> TableCatalog {
-        let mut next = self.clone();
-        next.merge(name, Arc::new(self.initial_entry(name, version, Origin::Adopted, author)));
-        next
-    }
-
-    /// Returns the entry of a table, or `None` if it does not exist.
-    ///
-    /// # Errors
-    /// Returns [`TableError::Conflict`] if the table has an unresolved conflict.
-    pub fn get(&self, name: &str) -> Result<Option<&TableEntry>, TableError> {
-        match self.entries(name) {
-            entries if is_removed(entries) => Ok(None),
-            entries => match effective_entry(entries) {
-                Some(entry) => Ok(Some(entry)),
-                None => Err(TableError::Conflict { name: name.to_owned(), sides: self.sides(name).join(", ") }),
-            },
-        }
-    }
-
-    /// Returns the entry of a table that exists and is not in conflict.
-    pub fn entry(&self, name: &str) -> Option<&TableEntry> {
-        self.get(name).ok().flatten()
-    }
-
-    /// Returns the current version of a table that exists and is not in conflict.
-    pub fn current_version(&self, name: &str) -> Option<&TableVersion> {
-        self.entry(name)?.current()
-    }
-
-    /// Returns whether a table has concurrent changes that have not been reconciled.
-    pub fn is_in_conflict(&self, name: &str) -> bool {
-        !self.is_absent(name) && effective_entry(self.entries(name)).is_none()
-    }
-
-    /// Returns whether a table was never created, or was removed by every side.
-    pub fn is_absent(&self, name: &str) -> bool {
-        is_removed(self.entries(name))
-    }
-
-    /// Returns the entry of a table that must exist and have no conflict.
-    pub fn get_existing(&self, name: &str) -> Result<&TableEntry, TableError> {
-        self.get(name)?.ok_or_else(|| TableError::Unknown(name.to_owned()))
-    }
-
-    /// Fails with [`TableError::IsView`] if `name` is a view.
-    pub fn check_not_view(&self, name: &str) -> Result<(), TableError> {
-        match self.get(name) {
-            Ok(Some(entry)) if entry.view().is_some() => Err(TableError::IsView(name.to_owned())),
-            _ => Ok(()),
-        }
-    }
-
-    fn sides(&self, name: &str) -> Vec<String> {
-        side_names(self.entries(name).iter().map(Arc::as_ref))
-    }
-
     /// Proposes to create a table or to write partitions to it. No version is created if nothing changes.
     pub fn write(&self, name: &str, write: PartitionWrite, author: &Author) -> Result<Proposal, TableError> {
         let previous_version = self.get(name)?.and_then(TableEntry::current);
@@ -369,10 +202,45 @@ impl TableCatalog {
         Ok(proposal)
     }
 
-    pub(super) fn remove_one(&self, name: &str, author: &Author) -> Proposal {
+    fn remove_one(&self, name: &str, author: &Author) -> Proposal {
         let mut entry = self.tombstone(name, author);
         self.record(name, &mut entry, ChangeKind::Drop, RowCounts::default(), author);
         self.build_proposal([(name, entry)], author, ChangeSummary::default())
+    }
+
+    /// Proposes to add `table` to the network `name`, and to remove its [`MOVING_KINDS`], which the caller has copied.
+    pub fn add_to_network(&self, name: &str, table: &str, author: &Author) -> Result<Proposal, TableError> {
+        let mut proposal = self.put_object(name, Some(&self.network_with(name, table)?), author)?;
+        for supporting in MOVING_KINDS.map(|kind| kind.table_name(table)) {
+            if self.is_absent(&supporting) {
+                continue;
+            }
+            let removal = self.with_committed(&proposal).remove_one(&supporting, author);
+            proposal.0.extend(removal.0);
+        }
+        Ok(proposal)
+    }
+
+    /// Proposes a version of a table that has the same rows and another declaration, or none.
+    pub fn declare(
+        &self,
+        name: &str,
+        declaration: Option<&Declaration>,
+        author: &Author,
+    ) -> Result<Proposal, TableError> {
+        self.check_not_view(name)?;
+        let invalid = |reason: String| TableError::InvalidDeclaration { name: name.to_owned(), reason };
+        let schema = self.current_schema(name)?.with_declaration(declaration).map_err(|error| invalid(error.0))?;
+        if let Some((declaration, sites)) = declaration.zip(schema.sites_table()) {
+            let checked = declaration.check_sites(self.current_schema(sites)?);
+            checked.map_err(|reason| invalid(format!("in table {sites:?}, {reason}")))?;
+        }
+        self.write(name, PartitionWrite::new(schema), author)
+    }
+
+    fn current_schema(&self, name: &str) -> Result<&TableSchema, TableError> {
+        let version = self.get_existing(name)?.current().ok_or_else(|| TableError::Unknown(name.to_owned()))?;
+        Ok(&version.schema)
     }
 
     /// Proposes to add and remove tags.
@@ -445,42 +313,6 @@ impl TableCatalog {
         self.build_proposal([(name, entry)], author, ChangeSummary::default())
     }
 
-    /// Proposes to replace the inputs of `job` by `outputs`, which have the same rows, in the latest versions that have
-    /// them all. Returns `None` if the current version is not one of those.
-    ///
-    /// The change creates neither a version nor a receipt, because they would displace those of the user's writes.
-    ///
-    /// # Errors
-    /// Fails if the table has a conflict, or if additional partitions exceed a limit of the catalog.
-    pub fn compact(
-        &self,
-        job: &CompactionJob,
-        outputs: &[TablePartition],
-        author: &Author,
-    ) -> Result<Option<Proposal>, TableError> {
-        if !self.get(&job.table)?.and_then(TableEntry::current).is_some_and(|version| job.applies_to(version)) {
-            return Ok(None);
-        }
-        let mut entry = self.successor(&job.table, author);
-        // A compaction that follows a flush is no write either.
-        if let [parent] = self.entries(&job.table) {
-            entry.last_changes.write.clone_from(&parent.last_changes.write);
-        }
-        entry.retain_inputs(job, outputs);
-        let inputs: BTreeSet<PartitionId> = job.inputs.iter().map(|input| input.metadata.id).collect();
-        let stamped = |output: &TablePartition| TablePartition { stamp: Some(entry.stamp.clone()), ..output.clone() };
-        if let Some(version) = &mut entry.version {
-            version.partitions.retain(|partition| !inputs.contains(&partition.metadata.id));
-            version.partitions.extend(outputs.iter().map(stamped));
-            version.partitions.sort_by_key(|partition| partition.metadata.id);
-        }
-        if outputs.len() > inputs.len() {
-            self.check_limits(&job.table, &entry)?;
-        }
-        entry.record_superseded(self.entries(&job.table));
-        Ok(Some(self.within_limits(vec![(job.table.clone(), entry)], author)))
-    }
-
     /// Proposes to record that expiry is paused.
     pub fn pause_expiry(&self, name: &str, author: &Author) -> Proposal {
         let mut entry = self.successor(name, author);
@@ -546,24 +378,6 @@ impl TableCatalog {
         Ok(self.build_proposal([(new_name, renamed), (name, removed)], author, ChangeSummary::default()))
     }
 
-    /// Returns the sides of a conflict in the order in which they are merged: by the time of their last change, with
-    /// the side named `keep` last.
-    pub fn conflict(&self, name: &str, keep: Option<&str>) -> Result<Vec<&TableEntry>, TableError> {
-        match self.get(name) {
-            Ok(None) => return Err(TableError::Unknown(name.to_owned())),
-            Ok(Some(_)) => return Err(TableError::NoConflict(name.to_owned())),
-            Err(_) => {}
-        }
-        let names = self.sides(name);
-        if let Some(side) = keep.filter(|keep| !names.iter().any(|name| name == keep)) {
-            let side = side.chars().take(64).collect();
-            return Err(TableError::UnknownSide { name: name.to_owned(), side, sides: names.join(", ") });
-        }
-        let mut sides: Vec<_> = names.iter().zip(self.entries(name)).collect();
-        sides.sort_by_key(|(side, entry)| (Some(side.as_str()) == keep, entry.changed_at));
-        Ok(sides.into_iter().map(|(_, entry)| &**entry).collect())
-    }
-
     /// Proposes to resolve a conflict with the given partitions, and the settings and sources of `sides`, which must not
     /// be tombstones. Without sides and partitions, the table is removed. Limits are not checked, because the sides
     /// already exist and a conflict must always be resolvable.
@@ -601,67 +415,6 @@ impl TableCatalog {
             self.record(name, &mut entry, ChangeKind::Live, RowCounts::default(), &author);
         }
         self.build_proposal([(name, entry)], author, ChangeSummary::default())
-    }
-
-    /// Returns an entry that includes all entries of the table and has its current content.
-    pub(super) fn successor(&self, name: &str, author: &Author) -> TableEntry {
-        let mut entry = self.tombstone(name, author);
-        if let Ok(Some(current)) = self.get(name) {
-            entry.version = current.version.clone();
-            entry.log = current.log.clone();
-            entry.inherit(&Vec::from_iter(self.entries(name).iter().map(Arc::as_ref)));
-        }
-        entry
-    }
-
-    /// Returns an entry that includes all entries of the table, and has only its history.
-    pub(super) fn tombstone(&self, name: &str, author: &Author) -> TableEntry {
-        // Counting across all tables keeps a writer's stamps unique after a tombstone has been dropped.
-        let stamp = Stamp { counter: self.next_counter(), writer: author.writer.clone() };
-        let parents = self.entries(name);
-        let mut entry = TableEntry {
-            clock: parents.iter().flat_map(|parent| parent.clock.stamps()).chain([stamp.clone()]).collect(),
-            last_changes: LastChanges {
-                tags: Some(stamp.clone()),
-                retention: Some(stamp.clone()),
-                discard: Some(stamp.clone()),
-                removal: None,
-                log: None,
-                write: None,
-            },
-            stamp,
-            changed_by: author.node.clone(),
-            changed_at: author.unix_ms,
-            tags: BTreeSet::new(),
-            origin: parents.iter().map(|parent| parent.origin).max().unwrap_or_default(),
-            retention: None,
-            expiry: Expiry::default(),
-            uploads: BTreeSet::new(),
-            superseded: BTreeSet::new(),
-            sources: BTreeSet::new(),
-            log: None,
-            closed_logs: Vec::new(),
-            version: None,
-            history: self.latest(name).map(|latest| latest.history.clone()).unwrap_or_default(),
-            receipts: Vec::new(),
-        };
-        entry.add_receipts(parents.iter().flat_map(|parent| &parent.receipts).cloned());
-        entry
-    }
-
-    pub(super) fn build_proposal<const N: usize>(
-        &self,
-        entries: [(&str, TableEntry); N],
-        author: &Author,
-        summary: ChangeSummary,
-    ) -> Proposal {
-        let complete = |(name, mut entry): (&str, TableEntry)| {
-            entry.add_receipts([Receipt { change: author.change, summary: summary.clone() }]);
-            entry.uploads.retain(|upload| entry.receipts.iter().any(|receipt| receipt.change == upload.change));
-            entry.record_superseded(self.entries(name));
-            (name.to_owned(), entry)
-        };
-        self.within_limits(entries.map(complete).into(), author)
     }
 }
 

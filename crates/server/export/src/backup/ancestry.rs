@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use overlay_cluster::tables::compaction::RESTORING_PREFIX;
+use overlay_cluster::tables::names::RESTORING_PREFIX;
 use overlay_cluster::tables::{ChangeKind, Origin, TableEntry};
 use overlay_core::plural::plural;
 use overlay_output::table::format_count;

@@ -8,7 +8,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use overlay_cluster::routing::TableId;
-use overlay_cluster::tables::history::{Position, format_time};
+use overlay_cluster::tables::earlier_versions::Position;
+use overlay_cluster::tables::history::format_time;
 use overlay_cluster::tables::{TableEntry, TablePartition, TableVersion};
 use overlay_core::api::request::{QueryKind, QuerySpec};
 use overlay_core::api::sql_state::SqlError;

@@ -12,7 +12,7 @@ use overlay_air_quality::INDEX_COLUMNS;
 use overlay_air_rules::source::implied_jurisdiction;
 use overlay_cluster::alerts::Alert;
 use overlay_cluster::publications::Publication;
-use overlay_cluster::tables::compaction::RESTORING_PREFIX;
+use overlay_cluster::tables::names::RESTORING_PREFIX;
 use overlay_cluster::tables::{Author, ChangeKind, Proposal, TableCatalog, TableVersion};
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;

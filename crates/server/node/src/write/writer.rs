@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use overlay_cluster::routing::KnownPartition;
-use overlay_cluster::tables::objects::is_object_name;
+use overlay_cluster::tables::names::is_object_name;
 use overlay_cluster::tables::{ChangeId, TableEntry, TableError};
 use overlay_config::is_table_name;
 use overlay_core::api::failure::Failure;

@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use overlay_cluster::devices::StoredMapping;
 use overlay_cluster::tables::TableEntry;
-use overlay_cluster::tables::objects::{INSTRUMENTS_PREFIX, Object};
+use overlay_cluster::tables::names::INSTRUMENTS_PREFIX;
+use overlay_cluster::tables::objects::Object;
 use overlay_core::TableSchema;
 use overlay_core::api::reason::{FailureKind, Reason};
 use overlay_devices::declare::extension;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use futures::future::join_all;
-use overlay_cluster::tables::objects::is_object_name;
+use overlay_cluster::tables::names::is_object_name;
 use overlay_cluster::tables::{ChangeId, ChangeKind, Origin, TableCatalog, TableEntry};
 use overlay_cluster::tokens::AccessRole;
 use overlay_config::DatasetConfig;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use overlay_cluster::tables::Stamp;
 use overlay_cluster::tables::ancestry::remove_idle_sides;
-use overlay_cluster::tables::objects::is_object_name;
+use overlay_cluster::tables::names::is_object_name;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use parking_lot::Mutex;

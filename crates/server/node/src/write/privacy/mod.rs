@@ -17,7 +17,7 @@ use std::collections::BTreeSet;
 
 use arrow::array::RecordBatch;
 use overlay_cluster::publications::Publication;
-use overlay_cluster::tables::compaction::RESTORING_PREFIX;
+use overlay_cluster::tables::names::RESTORING_PREFIX;
 use overlay_cluster::tables::{TableCatalog, TableEntry, TableVersion};
 use overlay_core::api::failure::Failure;
 use overlay_core::declaration::Term;
