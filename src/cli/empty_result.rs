@@ -14,6 +14,7 @@ use overlay_client::Client;
 use overlay_core::DateRange;
 use overlay_core::api::request::{BoundingBox, QueryKind, QuerySpec, RangeFilter, default_table};
 use overlay_core::declaration::Declaration;
+use overlay_core::quote::{identifier, literal};
 use overlay_core::suggestion::suggestion;
 use overlay_core::time_zone::TimeZone;
 use overlay_engine::message::ScanPath;
@@ -68,9 +69,9 @@ pub async fn check_parameter_names(executor: QueryExecutor<'_>, sql: &str) -> Op
 
 /// Returns a warning if a column of `table` has numbers that are not known as AQS codes of parameters.
 pub async fn check_codes(executor: QueryExecutor<'_>, table: &str, column: &str) -> Option<String> {
-    let quoted = column.replace('"', "\"\"");
+    let quoted = identifier(column);
     let sql = format!(
-        r#"SELECT code FROM (SELECT DISTINCT "{quoted}" AS code FROM "{table}") AS codes
+        r#"SELECT code FROM (SELECT DISTINCT {quoted} AS code FROM "{table}") AS codes
         WHERE parameter_name(code) ~ '^[0-9]+$' ORDER BY code"#
     );
     let lookup = executor.query_rows(QueryKind::Sql(sql), PARAMETERS_MAX);
@@ -233,8 +234,8 @@ impl ValueBounds {
         value: &str,
     ) -> Option<ValueBounds> {
         let bounds = ["utc", "latitude", "longitude", value].map(|name| format!("min({name}), max({name})"));
-        let name = parameter.map(|name| name.to_lowercase().replace('\'', "''"));
-        let where_clause = name.map(|name| format!(" WHERE lower(parameter) = '{name}'")).unwrap_or_default();
+        let name = parameter.map(|name| literal(&name.to_lowercase()));
+        let where_clause = name.map(|name| format!(" WHERE lower(parameter) = {name}")).unwrap_or_default();
         let sql = format!("SELECT {} FROM {table}{where_clause}", bounds.join(", "));
         let row: [String; 8] = executor.query_rows(QueryKind::Sql(sql), 1).await?.pop()?.try_into().ok()?;
         let [first, last, south, north, west, east, min, max] = row;

@@ -2,6 +2,7 @@
 
 use overlay_config::DEFAULT_TABLE;
 use overlay_core::api::request::{QueryKind, RangeFilter};
+use overlay_core::quote::{identifier, literal};
 
 use super::query;
 use crate::cli::arguments::{GetArgs, GlobalArgs};
@@ -39,9 +40,9 @@ pub fn run(global_args: &GlobalArgs, arguments: GetArgs) -> Result<Exit, CliErro
             runtime.block_on(QueryExecutor::Leader(&client, options.time_zone).default_table())
         }
     };
-    let table = quote_sql(&table, '"');
+    let table = identifier(&table);
     if let Some(prefix) = prefix {
-        let sql = format!("SELECT * FROM {table} WHERE starts_with({by}, {})", quote_sql(&prefix, '\''));
+        let sql = format!("SELECT * FROM {table} WHERE starts_with({by}, {})", literal(&prefix));
         return query::run(global_args, QueryKind::Sql(sql), None, options);
     }
     let mut unique_keys: Vec<String> = Vec::new();
@@ -55,7 +56,7 @@ pub fn run(global_args: &GlobalArgs, arguments: GetArgs) -> Result<Exit, CliErro
         return Err(CliError::new(Exit::USAGE, message)
             .hint("split the request, or use --prefix or --all, which have no limit"));
     }
-    let literals: Vec<String> = unique_keys.iter().map(|key| quote_sql(key, '\'')).collect();
+    let literals: Vec<String> = unique_keys.iter().map(|key| literal(key)).collect();
     let value_rows: Vec<String> = literals.iter().enumerate().map(|(index, key)| format!("({key}, {index})")).collect();
     let predicate = format!("{by} IN ({})", literals.join(", "));
     let sql = format!(
@@ -65,9 +66,4 @@ pub fn run(global_args: &GlobalArgs, arguments: GetArgs) -> Result<Exit, CliErro
     );
     let found_keys_query = QueryKind::Sql(format!("SELECT DISTINCT {by} FROM {table} WHERE {predicate}"));
     query::run(global_args, QueryKind::Sql(sql), Some(KeySearch { keys: unique_keys, found_keys_query }), options)
-}
-
-/// Quotes a SQL identifier or string literal, doubling embedded quotes.
-fn quote_sql(text: &str, quote: char) -> String {
-    format!("{quote}{}{quote}", text.replace(quote, &format!("{quote}{quote}")))
 }

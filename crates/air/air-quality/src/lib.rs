@@ -2,7 +2,7 @@
 //!
 //! The rules themselves are in [`overlay_air_rules`]. Each module imports only earlier ones:
 //!
-//! - `sql_text` quotes names and strings.
+//! - `sql_text` writes times as SQL.
 //! - `functions` has the SQL functions.
 //! - [`model`] interprets tables as the sites and readings of a network.
 //! - `views` computes its sites, hours, days, present index and health.

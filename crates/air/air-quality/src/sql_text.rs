@@ -1,6 +1,7 @@
-//! Writes names, strings and times as SQL.
+//! Writes times as SQL.
 
 use arrow::datatypes::DataType;
+use overlay_core::quote::identifier;
 use overlay_core::table::ColumnDef;
 
 /// Reads a time without a time zone as UTC, whatever the session time zone.
@@ -15,12 +16,4 @@ pub fn as_instant(time: &str, data_type: &DataType) -> String {
 /// Returns the times in a column as Unix seconds.
 pub fn unix_seconds(column: &ColumnDef) -> String {
     format!("to_unixtime({})", as_instant(&identifier(&column.name), &column.data_type))
-}
-
-pub fn identifier(name: &str) -> String {
-    format!("\"{}\"", name.replace('"', "\"\""))
-}
-
-pub fn literal(text: &str) -> String {
-    format!("'{}'", text.replace('\'', "''"))
 }

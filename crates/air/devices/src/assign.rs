@@ -8,6 +8,7 @@ use std::str::FromStr;
 
 use overlay_air_rules::names::{fold, parameter_name, unit_name};
 use overlay_air_rules::units::{convert_unit, unit_for, units_of};
+use overlay_core::quote::{identifier, literal};
 use overlay_core::table::TableDefinition;
 
 use crate::instrument::{Binding, Instrument};
@@ -219,14 +220,14 @@ impl Backfill {
         cleared.remove(&target);
         let cleared = String::from_iter(cleared.iter().map(|column| format!(", {column} = NULL")));
         let has_any_key = Vec::from_iter(self.replaced_keys().chain([self.key.as_str()]).map(has_key)).join(" OR ");
-        let time = table.time_column().map_or("time", |index| &table.columns[index].name).replace('"', "\"\"");
+        let time = identifier(table.time_column().map_or("time", |index| &table.columns[index].name));
         format!(
             "UPDATE {name} SET {target} = {number}{cleared}
             FROM (
-                SELECT {SITE_TAG} AS assigned_site, date_trunc('hour', min(\"{time}\")) AS assigned_since
+                SELECT {SITE_TAG} AS assigned_site, date_trunc('hour', min({time})) AS assigned_since
                 FROM {name} WHERE {} AND {} GROUP BY 1
             ) AS assigned_sites
-            WHERE {SITE_TAG} = assigned_site AND \"{time}\" >= assigned_since AND ({has_any_key})",
+            WHERE {SITE_TAG} = assigned_site AND {time} >= assigned_since AND ({has_any_key})",
             has_site(sites),
             has_key(&self.key),
         )
@@ -261,8 +262,4 @@ fn has_key(key: &str) -> String {
 /// Returns the text that precedes a key's number in `other_values`, as a literal.
 fn member(key: &str) -> String {
     literal(&format!("{}:", serde_json::Value::from(key)))
-}
-
-fn literal(text: &str) -> String {
-    format!("'{}'", text.replace('\'', "''"))
 }

@@ -15,6 +15,7 @@
 //! - [`jurisdiction`], [`air_index`]: the authorities whose rules a network can follow, and their indices.
 //! - [`stats`], [`row_counts`]: partition statistics and the row counts of writes.
 //! - [`date_summary`], [`plural`], [`suggestion`]: helpers for formatting messages.
+//! - [`quote`]: names and strings in SQL statements.
 //! - [`second_set`]: the times of the readings in a summary.
 //! - [`lengths`]: checked integer narrowing.
 //! - [`memory`]: scales buffers to the memory of the process. It is the only state in this crate.
@@ -50,6 +51,7 @@ pub mod observations;
 pub mod partition_id;
 pub mod pinned_table;
 pub mod plural;
+pub mod quote;
 pub mod readings;
 pub mod row_counts;
 pub mod second_set;

@@ -1,6 +1,7 @@
 //! "Did you mean" suggestions for misspelled names.
 
 use crate::plural::agree;
+use crate::quote::identifier;
 
 /// Returns `did you mean X?` if a known name resembles `input`, and otherwise lists all known names.
 pub fn suggestion(input: &str, valid_names: &[&str]) -> String {
@@ -12,7 +13,7 @@ pub fn column_suggestion(input: &str, valid_names: &[&str]) -> String {
     spelled_suggestion(input, valid_names, |name| {
         let is_word = name.chars().all(|c| matches!(c, 'a'..='z' | '0'..='9' | '_'));
         let is_plain = is_word && !name.starts_with(char::is_numeric);
-        if is_plain { name.to_owned() } else { format!("\"{}\"", name.replace('"', "\"\"")) }
+        if is_plain { name.to_owned() } else { identifier(name) }
     })
 }
 

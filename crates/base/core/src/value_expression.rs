@@ -5,6 +5,8 @@
 //! to a part of SQL's lexical syntax in which it cannot end those parentheses or read a table: no comments, no escapes or
 //! prefixes of strings, and no queries. The air-quality views check its types and functions.
 
+use crate::quote::identifier;
+
 /// The maximum length of an expression. The statement of a view repeats it several times.
 pub const BYTES_MAX: usize = 1000;
 /// The maximum number of names, numbers and symbols, which bounds the depth of the planner's recursion.
@@ -45,7 +47,7 @@ pub fn quote_columns(sql: &str, columns: &[&str]) -> Result<String, String> {
             Token::Word(word) if !is_function && !is_type && is_name(word) => {
                 let exact = columns.iter().find(|name| *name == word);
                 let name = exact.or_else(|| columns.iter().find(|name| name.eq_ignore_ascii_case(word)));
-                push_column(&mut quoted, name.unwrap_or(word));
+                quoted.push_str(&identifier(name.unwrap_or(word)));
             }
             _ => push_token(&mut quoted, token),
         }
@@ -80,7 +82,7 @@ pub fn rename_column(sql: &str, from: &str, to: &str) -> String {
     let mut renamed = String::new();
     for token in &tokens {
         match token {
-            Token::Column(name) if name == from => push_column(&mut renamed, to),
+            Token::Column(name) if name == from => renamed.push_str(&identifier(to)),
             _ => push_token(&mut renamed, token),
         }
     }
@@ -173,16 +175,10 @@ fn is_listed(word: &str, list: &str) -> bool {
 
 fn push_token(sql: &mut String, token: &Token) {
     match token {
-        Token::Column(name) => push_column(sql, name),
+        Token::Column(name) => sql.push_str(&identifier(name)),
         Token::Word(text) | Token::Other(text) => sql.push_str(text),
         Token::Space => sql.push(' '),
     }
-}
-
-fn push_column(sql: &mut String, name: &str) {
-    sql.push('"');
-    sql.push_str(&name.replace('"', "\"\""));
-    sql.push('"');
 }
 
 #[cfg(test)]

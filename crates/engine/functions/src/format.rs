@@ -7,6 +7,7 @@ use arrow::datatypes::DataType;
 use datafusion::common::cast::as_string_array;
 use datafusion::common::{Result, ScalarValue, internal_err};
 use datafusion::logical_expr::{ColumnarValue, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility};
+use overlay_core::quote;
 
 use crate::string_limits::{BATCH_STRING_BYTES_MAX, CONSTANT_BYTES_MAX, with_size_limits};
 use crate::{sql_err, sql_error};
@@ -211,10 +212,10 @@ fn quote_identifier(name: Option<&str>) -> Result<String> {
     let is_plain = name.starts_with(|first: char| !first.is_ascii_digit())
         && name.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'_'))
         && !KEYWORDS.split(' ').any(|keyword| keyword == name);
-    Ok(if is_plain { name.to_owned() } else { format!("\"{}\"", name.replace('"', "\"\"")) })
+    Ok(if is_plain { name.to_owned() } else { quote::identifier(name) })
 }
 
 fn quote_literal(text: &str) -> String {
     let prefix = if text.contains('\\') { "E" } else { "" };
-    format!("{prefix}'{}'", text.replace('\\', "\\\\").replace('\'', "''"))
+    format!("{prefix}{}", quote::literal(&text.replace('\\', "\\\\")))
 }

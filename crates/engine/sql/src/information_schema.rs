@@ -14,6 +14,7 @@ use overlay_columnar::sql_type::type_name;
 use overlay_core::TableSchema;
 use overlay_core::api::request::{CATALOG, SCHEMA};
 use overlay_core::pinned_table::is_listed;
+use overlay_core::quote::literal;
 
 use crate::NamedSchema;
 use crate::postgres::catalog::{self, Catalog};
@@ -76,7 +77,7 @@ fn where_clause(options: &ShowStatementOptions, column: &str) -> String {
         ShowStatementFilter::ILike(pattern) => ("ILIKE", pattern),
         ShowStatementFilter::Like(pattern) | ShowStatementFilter::NoKeyword(pattern) => ("LIKE", pattern),
     };
-    format!(" WHERE {column} {like} '{}'", pattern.replace('\'', "''"))
+    format!(" WHERE {column} {like} {}", literal(pattern))
 }
 
 fn describe_query(table: &ObjectName) -> Option<String> {

@@ -14,6 +14,7 @@ use arrow::util::display::{ArrayFormatter, FormatOptions};
 use datafusion::sql::sqlparser::keywords::Keyword;
 use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan, Whitespace};
 use overlay_columnar::text::values::as_intervals;
+use overlay_core::quote;
 
 use crate::error::tokenize;
 use crate::rejection::{SQL_BYTES_MAX, SqlRejection};
@@ -200,7 +201,7 @@ fn to_sql_literal(values: &ArrayRef) -> Result<String, SqlRejection> {
         }
         DataType::Utf8 | DataType::LargeUtf8 | DataType::Utf8View => {
             let text = cast_to(&DataType::Utf8)?;
-            format!("'{}'", text.as_string::<i32>().value(0).replace('\'', "''"))
+            quote::literal(text.as_string::<i32>().value(0))
         }
         DataType::Date32 => format!("DATE '{}'", display(values)?),
         DataType::Date64 => {

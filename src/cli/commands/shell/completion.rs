@@ -6,6 +6,7 @@ use std::time::Duration;
 use datafusion::sql::sqlparser::keywords::{ALL_KEYWORDS, ALL_KEYWORDS_INDEX, RESERVED_FOR_COLUMN_ALIAS};
 use overlay_client::Client;
 use overlay_core::api::request::QueryKind;
+use overlay_core::quote::identifier;
 use overlay_core::time_zone::TimeZone;
 use overlay_sql::limits::allow_list;
 use rustyline::completion::Completer;
@@ -111,7 +112,7 @@ fn quote(name: &str) -> String {
     let is_plain = !name.starts_with(|c: char| c.is_ascii_digit())
         && name.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_')
         && !keyword.is_some_and(|keyword| RESERVED_FOR_COLUMN_ALIAS.contains(&keyword));
-    if is_plain { name.to_owned() } else { format!("\"{}\"", name.replace('"', "\"\"")) }
+    if is_plain { name.to_owned() } else { identifier(name) }
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@ use datafusion::common::Result;
 use datafusion::logical_expr::{Expr, cast, ident};
 use overlay_core::api::sql_state::SqlError;
 use overlay_core::declaration::{ColumnKind, DeclaredValue};
+use overlay_core::quote::identifier;
 use overlay_core::{TableSchema, value_expression};
 use overlay_planner::extension::Extension;
 use overlay_planner::row_select::RowSelect;
@@ -15,7 +16,6 @@ use overlay_planner::session::Planner;
 
 use super::layout::LayoutError;
 use super::lookups::local_function;
-use crate::sql_text::identifier;
 
 /// Plans expressions. They are evaluated outside a plan, so they use neither its memory pool nor its threads.
 static PLANNER: LazyLock<Result<Planner, String>> = LazyLock::new(|| {

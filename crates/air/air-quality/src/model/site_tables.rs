@@ -14,10 +14,11 @@
 use arrow::datatypes::DataType;
 use overlay_air_rules::site_status::SiteStatus;
 use overlay_core::TableSchema;
+use overlay_core::quote::{identifier, literal};
 use overlay_core::table::ColumnDef;
 
 use super::layout::{LayoutError, Properties, default_time_zone};
-use crate::sql_text::{identifier, literal, unix_seconds};
+use crate::sql_text::unix_seconds;
 
 /// The status of a site that has none.
 pub const OUTDOOR: &str = SiteStatus::Outdoor.name();

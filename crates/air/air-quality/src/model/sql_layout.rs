@@ -3,13 +3,14 @@
 
 use arrow::datatypes::DataType;
 use overlay_core::declaration::Term;
+use overlay_core::quote::{identifier, literal};
 use overlay_core::{TableSchema, flags};
 
 use super::declared_value::{check_expression, value_sql};
 use super::layout::{Layout, LayoutError, SiteTimeZone, Source, Value, default_time_zone};
 use super::site_columns::SiteColumns;
 use super::site_tables::{SiteTable, present};
-use crate::sql_text::{as_instant, identifier, literal, unix_seconds};
+use crate::sql_text::{as_instant, unix_seconds};
 
 /// The parts of the readings of a row, as SQL.
 pub struct SqlLayout<'a> {

@@ -13,11 +13,11 @@ use overlay_core::TableSchema;
 use overlay_core::air_index::AirIndex;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
+use overlay_core::quote::{identifier, literal};
 
 use crate::model::layout::has_views;
 use crate::model::site_tables::has_status;
 use crate::operations::declare::advice;
-use crate::sql_text::{identifier, literal};
 use crate::views::VIEWS;
 pub use crate::views::current::pollutants;
 use crate::views::current::{self, is_pollutant};

@@ -5,9 +5,9 @@ use overlay_air_rules::names::{fold, is_known_parameter, parameter_name, unit_na
 use overlay_air_rules::units::{unit_for, units_of};
 use overlay_core::aqi::Parameter;
 use overlay_core::declaration::{DeclaredValue, Term};
+use overlay_core::quote::{identifier, literal};
 
 use super::declare_error::DeclareError;
-use crate::sql_text::{identifier, literal};
 
 /// Stands for a unit that is needed, but that the name of a column does not state.
 pub const PLACEHOLDER: &str = "UNIT";

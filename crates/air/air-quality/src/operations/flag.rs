@@ -8,6 +8,7 @@ use overlay_air_rules::names::parameter_name;
 use overlay_core::Date;
 use overlay_core::flags::{self, RULES_MAX};
 use overlay_core::plural::plural;
+use overlay_core::quote::{identifier, literal};
 use overlay_core::supporting::FLAGS;
 use serde::{Deserialize, Serialize};
 
@@ -16,7 +17,6 @@ use super::error::{OperationError, Result};
 use super::site;
 use super::tables::{SupportingTable, Tables};
 use crate::model::sql_layout::is_in_range;
-use crate::sql_text::{identifier, literal};
 
 /// The action of a row that notes a repair. Its range is empty, so it excludes no reading.
 pub const REPAIR: &str = "repair";

@@ -2,8 +2,7 @@
 
 use overlay_columnar::sql_type::sql_type;
 use overlay_core::TableSchema;
-
-use crate::sql_text::identifier;
+use overlay_core::quote::identifier;
 
 /// Gives the readings of presets in `table` that have neither a position nor a time zone that of their site in `network`.
 /// Their days would otherwise begin at another hour than those of the site's other readings.

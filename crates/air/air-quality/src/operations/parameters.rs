@@ -8,6 +8,7 @@ use overlay_air_rules::DAY_S;
 use overlay_air_rules::kind::Kind;
 use overlay_air_rules::source::is_agency;
 use overlay_air_rules::units::{KnownUnit, convert_unit};
+use overlay_core::quote::{identifier, literal};
 use overlay_core::supporting::CALIBRATIONS;
 use serde::{Deserialize, Serialize};
 
@@ -16,7 +17,7 @@ use super::error::Result;
 use super::tables::{Member, SupportingTable, Tables, constant, view};
 use crate::model::layout::{Duration, Layout, Source, common_unit};
 use crate::model::sql_layout::{SqlLayout, ValueSql};
-use crate::sql_text::{as_instant, identifier, literal};
+use crate::sql_text::as_instant;
 use crate::views::site_readings::CORRECTED_VARIANTS;
 use crate::views::sites::CLOCK_LEAD_MAX_S;
 

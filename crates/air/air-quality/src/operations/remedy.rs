@@ -2,6 +2,7 @@
 
 use overlay_air_rules::checks::is_particles;
 use overlay_air_rules::names::parameter_name;
+use overlay_core::quote::{identifier, literal};
 use overlay_core::supporting::FLAGS;
 use serde::Deserialize;
 
@@ -9,7 +10,6 @@ use super::cluster::Cluster;
 use super::error::{OperationError, Result};
 use super::flag::{self, Matching, REPAIR, Rule, Series};
 use super::tables::{SupportingTable, Tables, constant};
-use crate::sql_text::{identifier, literal};
 use crate::views::site_readings::Channel;
 
 /// The maximum length of the note of a repair. Every node holds all notes in memory.

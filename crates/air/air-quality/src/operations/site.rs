@@ -3,6 +3,7 @@
 //! The sites belong to a network. Any of its tables stands for it.
 
 use overlay_cluster::tables::{TableEntry, TableVersion};
+use overlay_core::quote::{identifier, literal};
 use overlay_core::site_edits::{self, ROWS_MAX};
 use overlay_core::supporting::SITE_EDITS;
 use serde::{Deserialize, Deserializer, Serialize};
@@ -11,7 +12,6 @@ use super::cluster::Cluster;
 use super::error::{OperationError, PositionError, Result, enumerate};
 use super::tables::{SupportingTable, Tables};
 pub use crate::model::site_tables::STATUSES;
-use crate::sql_text::{identifier, literal};
 
 /// The present state of a site. Times are in RFC 3339.
 #[derive(Debug, Serialize, Deserialize)]

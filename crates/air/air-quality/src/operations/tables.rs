@@ -5,6 +5,7 @@ use overlay_core::TableSchema;
 use overlay_core::declaration::Term;
 use overlay_core::jurisdiction::Jurisdiction;
 use overlay_core::network::Rules;
+use overlay_core::quote::identifier;
 use overlay_core::supporting::{SITE_EDITS, SupportingKind};
 use overlay_core::table::ColumnDef;
 
@@ -13,7 +14,7 @@ use super::error::{OperationError, Result};
 use crate::model::layout::{Layout, LayoutError, Source, Value};
 use crate::model::site_tables::SiteTable;
 use crate::model::sql_layout::SqlLayout;
-use crate::sql_text::{as_instant, identifier};
+use crate::sql_text::as_instant;
 
 /// The tables of readings of a network.
 pub(super) struct Tables<'a> {

@@ -6,11 +6,11 @@
 use overlay_air_rules::silence::{AGENCY_STALE_HOURS, HOURLY_SENSOR_STALE_HOURS, SENSOR_STALE_HOURS};
 use overlay_air_rules::site_status::SiteStatus;
 use overlay_core::air_index::AirIndex;
+use overlay_core::quote::{identifier, literal};
 use overlay_planner::extension::ViewArguments;
 
 use crate::functions::index_mean::Averaging;
 use crate::model::site_tables::has_status;
-use crate::sql_text::{identifier, literal};
 
 /// The greatest age of a reading that the view can be asked for. The console needs a little over three days.
 pub const HOURS_MAX: u32 = 7 * 24;

@@ -5,6 +5,7 @@
 
 use overlay_air_rules::site_status::SiteStatus;
 use overlay_core::api::sql_state::SqlError;
+use overlay_core::quote::identifier;
 use overlay_planner::tables::provider::SKIP_LOST;
 use overlay_planner::tables::query_tables::QueryTable;
 
@@ -13,7 +14,6 @@ use crate::model::network::PinnedNetwork;
 use crate::model::site_columns::SiteColumns;
 use crate::model::site_tables::{OUTDOOR, PRIVATE, SiteTable, has_status, present, status_rank};
 use crate::model::sql_layout::{SqlLayout, ValueSql, is_flagged};
-use crate::sql_text::identifier;
 
 /// The time by which a sensor's clock may be ahead before its readings are taken to be in the future.
 pub const CLOCK_LEAD_MAX_S: i64 = 600;

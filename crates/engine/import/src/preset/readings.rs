@@ -2,6 +2,7 @@
 
 use arrow::datatypes::{DataType, Field, Schema};
 use overlay_core::plural::plural;
+use overlay_core::quote::{identifier, literal};
 use overlay_core::table::Granularity;
 use overlay_core::{TableSchema, readings};
 
@@ -90,7 +91,7 @@ pub fn complete(select: &str, output: &Schema, spec: &ImportSpec, rules: Reading
         [LOCAL_TIME, INFERRED_DURATION].contains(&name) || readings::columns().iter().any(|column| column.name == name)
     };
     let others = output.fields().iter().filter(|field| !is_known(field.name()));
-    let others: String = others.map(|field| format!(", \"{}\"", field.name().replace('"', "\"\""))).collect();
+    let others: String = others.map(|field| format!(", {}", identifier(field.name()))).collect();
     let time_zone = SourceTimeZone::new(spec.time_zone.as_deref().unwrap_or("UTC"))?;
     let default_time_zone = match time_zone {
         SourceTimeZone::Offset(seconds) => format!("time_zone_of_offset({})", f64::from(seconds) / 3600.0),
@@ -136,10 +137,6 @@ pub fn complete(select: &str, output: &Schema, spec: &ImportSpec, rules: Reading
             )
         )"
     ))
-}
-
-fn literal(text: &str) -> String {
-    format!("'{}'", text.replace('\'', "''"))
 }
 
 /// The facts about an import that the statement of [`complete`] returns in extra columns.

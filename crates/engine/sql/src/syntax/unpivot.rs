@@ -5,11 +5,11 @@
 use datafusion::sql::sqlparser::ast::{Expr, NullInclusion, TableFactor, TableWithJoins};
 use datafusion::sql::sqlparser::dialect::GenericDialect;
 use datafusion::sql::sqlparser::parser::Parser;
+use overlay_core::quote::{identifier, literal};
 
 use super::column_scope::normalize_ident;
 use super::subqueries;
 use crate::rejection::SqlRejection;
-use crate::write::quote;
 
 /// The names of the list of entries and its columns. The invisible U+2063 keeps them distinct from those of users.
 const ENTRIES: &str = "\"\u{2063}unpivot\"";
@@ -30,16 +30,16 @@ pub fn expand(unpivot: &mut TableFactor) -> Result<usize, SqlRejection> {
             return Err(SqlRejection::Syntax(message.to_owned()));
         }
         let label = entry.alias.as_ref().map_or_else(|| names.join("_"), |alias| alias.value.clone());
-        rows.push(format!("({number}, '{}')", label.replace('\'', "''")));
+        rows.push(format!("({number}, {})", literal(&label)));
         for (case, column) in cases.iter_mut().zip(&names) {
-            *case += &format!(" WHEN {number} THEN {}", quote(column));
-            excluded.insert(quote(column));
+            *case += &format!(" WHEN {number} THEN {}", identifier(column));
+            excluded.insert(identifier(column));
         }
     }
     let excluded = Vec::from_iter(excluded).join(", ");
-    let mut sql = format!("SELECT * EXCLUDE ({excluded}), {LABEL} AS {}", quote(&normalize_ident(name)));
+    let mut sql = format!("SELECT * EXCLUDE ({excluded}), {LABEL} AS {}", identifier(&normalize_ident(name)));
     for (case, value) in cases.iter().zip(&values) {
-        sql += &format!(", {case} END AS {}", quote(value));
+        sql += &format!(", {case} END AS {}", identifier(value));
     }
     sql += &format!(" FROM (VALUES {}) AS {ENTRIES} ({NUMBER}, {LABEL})", rows.join(", "));
     if !matches!(null_inclusion, Some(NullInclusion::IncludeNulls)) {

@@ -8,8 +8,9 @@ use std::collections::BTreeSet;
 use arrow::datatypes::{DataType, TimeUnit};
 use overlay_core::TableSchema;
 use overlay_core::api::sql_state::{SqlError, SqlState};
+use overlay_core::quote::identifier;
 
-use super::selects::{convert_for, in_nanoseconds, quote, select_list};
+use super::selects::{convert_for, in_nanoseconds, select_list};
 use super::tokens::Tokens;
 use super::{OnConflict, resolve_assignments, resolve_columns};
 
@@ -56,11 +57,11 @@ impl OnConflict {
     /// Returns the query of the rows to write, with all columns of the table. `source` yields the proposed rows, with
     /// the columns `targets`.
     pub fn join_query(&self, schema: &TableSchema, targets: &[usize], source: &str) -> String {
-        let table = quote(self.alias.as_ref().unwrap_or(&self.table));
+        let table = identifier(self.alias.as_ref().unwrap_or(&self.table));
         let mut proposed = Vec::new();
         let mut values = Vec::new();
         for (index, column) in schema.columns.iter().enumerate() {
-            let name = quote(&column.name);
+            let name = identifier(&column.name);
             proposed.push(match &column.data_type {
                 _ if !targets.contains(&index) => format!("NULL AS {name}"),
                 // Times of different units are compared in microseconds, but the merge by key is exact.
@@ -79,16 +80,16 @@ impl OnConflict {
         }
         let mut equalities = Vec::new();
         for index in schema.sort_columns() {
-            let name = quote(&schema.columns[index].name);
+            let name = identifier(&schema.columns[index].name);
             // A tag that a series lacks is null, and is a part of its key all the same.
             let equals = if schema.columns[index].nullable { "IS NOT DISTINCT FROM" } else { "=" };
             equalities.push(format!("({table}.{name} {equals} {EXCLUDED}.{name})"));
         }
-        let names: Vec<String> = targets.iter().map(|target| quote(&schema.columns[*target].name)).collect();
+        let names: Vec<String> = targets.iter().map(|target| identifier(&schema.columns[*target].name)).collect();
         let mut query = format!("SELECT {}", select_list(values));
         query += &format!("\nFROM (SELECT {} FROM (\n{source}\n)", proposed.join(", "));
         query += &format!(" AS source({})) AS {EXCLUDED}", names.join(", "));
-        query += &format!("\nLEFT JOIN (SELECT *, true AS {STORED} FROM {}) AS {table}", quote(&self.table));
+        query += &format!("\nLEFT JOIN (SELECT *, true AS {STORED} FROM {}) AS {table}", identifier(&self.table));
         query += &format!(" ON {}", equalities.join(" AND "));
         if let Some(condition) = &self.condition {
             query += &format!("\nWHERE {table}.{STORED} IS NULL OR ({condition})");

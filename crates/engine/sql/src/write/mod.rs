@@ -21,7 +21,7 @@ use overlay_core::{TableSchema, suggestion};
 pub use grammar::parse;
 pub(crate) use schemas::checked_schema;
 pub use schemas::{Altered, alter, stored_type};
-pub use selects::{cast_query, defaults_query, null_casts, quote, values_queries, with_defaults};
+pub use selects::{cast_query, defaults_query, null_casts, values_queries, with_defaults};
 
 /// The text of a value that stands for its column's default. No expression has this text.
 const DEFAULT: &str = "DEFAULT";

@@ -7,9 +7,10 @@ use overlay_columnar::plain_strings::{is_string_dictionary, map_types};
 use overlay_columnar::sql_type::type_name;
 use overlay_core::TableSchema;
 use overlay_core::api::sql_state::{SqlError, SqlState};
+use overlay_core::quote::identifier;
 use overlay_core::table::{ColumnDef, ColumnRole, Granularity, TableDefinition, dictionary_type};
 
-use super::selects::{convert, quote, select_list};
+use super::selects::{convert, select_list};
 use super::{ColumnChange, NewTable, find_column};
 
 /// Returns the type in which a table stores a column of a result.
@@ -133,7 +134,7 @@ pub fn alter(
     mut types: impl Iterator<Item = DataType>,
 ) -> Result<Altered, SqlError> {
     let mut definition = TableDefinition::clone(schema);
-    let mut values: Vec<String> = schema.columns.iter().map(|column| quote(&column.name)).collect();
+    let mut values: Vec<String> = schema.columns.iter().map(|column| identifier(&column.name)).collect();
     let mut rewrites = false;
     let mut converts_key = false;
     for change in changes {
@@ -186,7 +187,7 @@ pub fn alter(
             }
         }
     }
-    let query = rewrites.then(|| format!("SELECT {}\nFROM {}", select_list(values), quote(table)));
+    let query = rewrites.then(|| format!("SELECT {}\nFROM {}", select_list(values), identifier(table)));
     Ok(Altered { schema: validate(definition)?, query, converts_key })
 }
 

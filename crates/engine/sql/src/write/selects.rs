@@ -6,6 +6,7 @@
 use arrow::datatypes::{DataType, Schema, TimeUnit};
 use overlay_columnar::sql_type::{sql_type, type_name};
 use overlay_core::api::sql_state::{SqlError, SqlState};
+use overlay_core::quote::identifier;
 use overlay_core::table::ColumnDef;
 
 use super::{DEFAULT, Selection, ValuesRow};
@@ -16,11 +17,6 @@ use crate::rejection::{SQL_BYTES_MAX, SQL_OPERATORS_MAX};
 const CAST_OPERATORS: usize = 2;
 /// The operators that [`with_nanoseconds`] adds to a cast: the plus sign and `INTERVAL`.
 const NANOSECOND_OPERATORS: usize = 2;
-
-/// Returns a name as a quoted identifier.
-pub fn quote(name: &str) -> String {
-    format!("\"{}\"", name.replace('"', "\"\""))
-}
 
 /// Returns a query that has a column of each of the named types.
 pub fn null_casts(type_names: &[&str]) -> String {
@@ -107,8 +103,8 @@ impl Selection {
 
     /// Returns the query of the selected rows: all columns of the table, followed by `values`.
     pub fn query(&self, values: Vec<String>) -> String {
-        let table = quote(&self.table);
-        let name = self.alias.as_deref().map(quote);
+        let table = identifier(&self.table);
+        let name = self.alias.as_deref().map(identifier);
         let mut query = format!("SELECT {}.*", name.as_ref().unwrap_or(&table));
         if !values.is_empty() {
             query += &format!(",\n{}", select_list(values));

@@ -11,6 +11,7 @@ use arrow::datatypes::SchemaRef;
 use arrow::error::ArrowError;
 use overlay_client::Client;
 use overlay_core::api::request::{QueryKind, QuerySpec};
+use overlay_core::quote::identifier;
 use overlay_storage::PartitionReplica;
 use overlay_storage::rows::{sort_rows, time_ranges};
 
@@ -47,8 +48,8 @@ impl Buffer {
 pub async fn read(client: &Client, table: &Table) -> Result<Vec<PartitionReplica>, Box<dyn Error + Send + Sync>> {
     let schema = &table.schema;
     let Some(time_column) = schema.time_column() else { return Ok(Vec::new()) };
-    let names = Vec::from_iter(schema.arrow().fields().iter().map(|field| quote(field.name())));
-    let mut sql = format!("SELECT {} FROM {}", names.join(", "), quote(&table.name));
+    let names = Vec::from_iter(schema.arrow().fields().iter().map(|field| identifier(field.name())));
+    let mut sql = format!("SELECT {} FROM {}", names.join(", "), identifier(&table.name));
     if let Some(newest_s) = table.partitions.iter().filter_map(|partition| partition.newest_unix_s).max() {
         sql += &format!(" WHERE {} >= to_timestamp({})", names[time_column], newest_s.saturating_add(1));
     }
@@ -70,10 +71,6 @@ pub async fn read(client: &Client, table: &Table) -> Result<Vec<PartitionReplica
         Ok(replicas)
     };
     tokio::task::spawn_blocking(encode).await?
-}
-
-fn quote(name: &str) -> String {
-    format!("\"{}\"", name.replace('"', "\"\""))
 }
 
 #[cfg(test)]

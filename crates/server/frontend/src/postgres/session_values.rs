@@ -1,6 +1,7 @@
 //! Substitutes what only the session knows: `SHOW`, `pg_settings`, and functions such as `current_setting`.
 
 use overlay_core::api::request::{CATALOG, SCHEMA, SQL_BYTES_MAX};
+use overlay_core::quote::literal;
 
 use super::error::{Error, FEATURE_NOT_SUPPORTED, PROGRAM_LIMIT_EXCEEDED, Result};
 use super::settings::{SERVER_VERSION, Settings};
@@ -89,8 +90,4 @@ pub fn substitute(sql: &str, settings: &Settings, process_id: i32, may_write: bo
     }
     let rows: Vec<_> = settings.all().map(|(name, value)| format!("('{name}', {})", literal(value))).collect();
     Ok(format!("WITH pg_settings (name, setting) AS (VALUES {}) {sql}", rows.join(", ")))
-}
-
-fn literal(text: &str) -> String {
-    format!("'{}'", text.replace('\'', "''"))
 }

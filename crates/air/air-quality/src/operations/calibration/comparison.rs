@@ -4,6 +4,7 @@ use overlay_air_rules::HOUR_S;
 use overlay_air_rules::calibration::report::format_utc;
 use overlay_air_rules::calibration::statistics::{Fit, Metrics};
 use overlay_air_rules::names::parameter_name;
+use overlay_core::quote::literal;
 use serde::{Deserialize, Serialize};
 
 use super::hours::{self, HOURS_MAX, Hour, Window};
@@ -11,7 +12,6 @@ use super::reference::distance_sql;
 use crate::operations::cluster::Cluster;
 use crate::operations::error::Result;
 use crate::operations::tables::{Tables, view};
-use crate::sql_text::literal;
 
 /// The hours to compare.
 #[derive(Debug, Deserialize)]

@@ -8,12 +8,12 @@ use overlay_air_rules::calibration::statistics::Series;
 use overlay_air_rules::calibration::targets::US_CELSIUS;
 use overlay_air_rules::units::{UnitError, convert, convert_unit};
 use overlay_core::Date;
+use overlay_core::quote::literal;
 use serde::Deserialize;
 
 use crate::operations::cluster::Cluster;
 use crate::operations::error::{OperationError, Result};
 use crate::operations::tables::view;
-use crate::sql_text::literal;
 
 /// The maximum number of hours that are read for one site: two years.
 pub const HOURS_MAX: usize = 731 * 24;

@@ -1,13 +1,13 @@
 //! Finds the reference for a sensor: the named site, or the nearest agency monitor that has data in the period.
 
 use overlay_air_rules::calibration::report::{FAR_KM, PAIRS_MIN, Reference};
+use overlay_core::quote::literal;
 
 use super::hours::Window;
 use crate::operations::cluster::Cluster;
 use crate::operations::error::{OperationError, Result};
 use crate::operations::site;
 use crate::operations::tables::{Tables, network_name, view};
-use crate::sql_text::literal;
 
 /// The search for the reference of one sensor.
 pub struct Search<'a> {

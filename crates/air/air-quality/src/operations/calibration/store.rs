@@ -7,6 +7,7 @@ use overlay_air_rules::calibration::statistics::Fit;
 use overlay_air_rules::calibration::uncertainty::Errors;
 use overlay_air_rules::names::parameter_name;
 use overlay_core::calibrations::{self, ROWS_MAX};
+use overlay_core::quote::{identifier, literal};
 use overlay_core::supporting::CALIBRATIONS;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -15,7 +16,6 @@ use crate::model::makes::KIND_MODEL;
 use crate::operations::cluster::Cluster;
 use crate::operations::error::{OperationError, Result};
 use crate::operations::tables::{SupportingTable, Tables};
-use crate::sql_text::{identifier, literal};
 use crate::views::health::calibrations::VIEW;
 
 /// The number of rows of one statement, whose text is limited to 64 KiB.

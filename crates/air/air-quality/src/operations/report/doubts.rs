@@ -9,6 +9,7 @@ use overlay_air_rules::month::Month;
 use overlay_air_rules::neighbours::{NEIGHBOURS_MIN, RUN_HOURS};
 use overlay_air_rules::{DAY_S, HOUR_S};
 use overlay_core::Date;
+use overlay_core::quote::literal;
 use serde::Deserialize;
 
 use super::request::Request;
@@ -18,7 +19,6 @@ use crate::operations::cluster::Cluster;
 use crate::operations::error::Result;
 use crate::operations::flag::Rule;
 use crate::operations::tables::view;
-use crate::sql_text::literal;
 
 /// The time between the examinations of a month. Each reads three weeks, and dates a problem up to two weeks back.
 const STEP_S: i64 = 8 * DAY_S;

@@ -6,6 +6,7 @@ use overlay_air_rules::DAY_S;
 use overlay_air_rules::month::Month;
 use overlay_core::Date;
 use overlay_core::api::failure::Failure;
+use overlay_core::quote::{identifier, literal};
 use serde::Deserialize;
 
 use super::request::Request;
@@ -14,7 +15,6 @@ use crate::operations::cluster::Cluster;
 use crate::operations::error::Result;
 use crate::operations::flag::{self, Rule};
 use crate::operations::tables::{Tables, view};
-use crate::sql_text::{identifier, literal};
 
 /// The columns that start every row of days and of hours. NULL is an empty string.
 #[derive(Debug, Clone, Default, Deserialize)]

@@ -9,6 +9,7 @@ use overlay_air_rules::units::{convert, convert_unit};
 use overlay_air_rules::wind::{Hour, Rose, SECTOR_WEEKS_MIN};
 use overlay_air_rules::{DAY_S, HOUR_S};
 use overlay_core::Date;
+use overlay_core::quote::literal;
 use serde::Deserialize;
 
 use super::rows::adjustments;
@@ -16,7 +17,6 @@ use crate::operations::calibration::format_utc;
 use crate::operations::cluster::Cluster;
 use crate::operations::error::Result;
 use crate::operations::tables::Tables;
-use crate::sql_text::literal;
 
 /// The number of sites whose hours are read in search of one that has enough.
 const CANDIDATES_MAX: usize = 3;

@@ -5,13 +5,13 @@ use overlay_air_rules::calibration::report::FAR_KM;
 use overlay_air_rules::calibration::targets::US_CELSIUS;
 use overlay_air_rules::site_status::SiteStatus;
 use overlay_core::api::sql_state::SqlError;
+use overlay_core::quote::{identifier, literal};
 use overlay_planner::extension::{View, ViewArguments, ViewDefinition};
 use overlay_planner::tables::query_tables::{QueryTable, QueryTables};
 
 use crate::model::layout::has_views;
 use crate::model::network::{Member, PinnedNetwork};
 use crate::model::site_tables::has_status;
-use crate::sql_text::{identifier, literal};
 
 /// The days that are tested, and the hours that they must have. Shorter periods differ by the weather alone.
 const DAYS: i64 = 14;

@@ -22,6 +22,7 @@ use overlay_air_rules::neighbours::{NEIGHBOUR_KM, NEIGHBOURS_MAX, NEIGHBOURS_MIN
 use overlay_air_rules::site_status::SiteStatus;
 use overlay_core::TableSchema;
 use overlay_core::api::sql_state::SqlError;
+use overlay_core::quote::{identifier, literal};
 use overlay_core::table::{ColumnDef, ColumnRole, TableDefinition, dictionary_type};
 use overlay_functions::datetime::calendar::SECOND;
 use overlay_functions::datetime::text::parse_timestamp;
@@ -33,7 +34,6 @@ use crate::functions::scalar::instant_type;
 use crate::functions::site_problems;
 use crate::model::layout::has_views;
 use crate::model::site_tables::has_status;
-use crate::sql_text::{identifier, literal};
 
 /// The column of the alert template that describes an instance without identifying it, because its figures change.
 pub const REASON_COLUMN: &str = "reason";

@@ -22,6 +22,7 @@ use overlay_core::api::reason::{FailureKind, Reason};
 use overlay_core::api::request::{QueryKind, QuerySpec};
 use overlay_core::api::table_scope::TableScope;
 use overlay_core::network::Network;
+use overlay_core::quote::identifier;
 use overlay_frontend::json_rows::{self, JsonRows};
 use overlay_runtime::periodic;
 use overlay_runtime::problems::ProblemKind;
@@ -422,9 +423,9 @@ impl Alerts {
             // A device whose clock is years ahead must not keep the table fresh.
             let seconds = rule.stale_after_s;
             let sql = format!(
-                "SELECT 1 FROM \"{table}\" WHERE \"{}\"
+                "SELECT 1 FROM \"{table}\" WHERE {}
                 BETWEEN now() - INTERVAL '{seconds} seconds' AND now() + INTERVAL '{seconds} seconds' LIMIT 1",
-                schema.columns[time].name.replace('"', "\"\"")
+                identifier(&schema.columns[time].name)
             );
             if !self.select(rule, sql).await?.rows.is_empty() {
                 return Ok(true);

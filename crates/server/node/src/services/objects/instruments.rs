@@ -10,6 +10,7 @@ use overlay_core::TableSchema;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::request::{QueryKind, QuerySpec};
 use overlay_core::declaration::ColumnKind;
+use overlay_core::quote::identifier;
 use overlay_devices::assign::{AssignError, Backfill, Meaning};
 use overlay_devices::declare::{conflicting_column, describe_column, extension, takes_devices};
 use overlay_devices::instrument::Instrument;
@@ -232,8 +233,8 @@ impl TableInstruments<'_> {
         let Some(schema) = self.schema() else { return Ok(()) };
         let Some(extension) = extension(&schema, columns, assigned) else { return Ok(()) };
         for column in &extension.missing_columns {
-            let column = column.replace('"', "\"\"");
-            self.execute(format!("ALTER TABLE {table} ADD IF NOT EXISTS \"{column}\" float8")).await?;
+            let column = identifier(column);
+            self.execute(format!("ALTER TABLE {table} ADD IF NOT EXISTS {column} float8")).await?;
         }
         let edit = TableEdit::Declare(Some(Box::new(extension.declaration)));
         self.tables.edit(table, edit, self.writer.new_change_id()?, self.caller).await.map(drop)

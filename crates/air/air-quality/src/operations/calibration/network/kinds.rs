@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use overlay_core::quote::{identifier, literal};
 use overlay_core::supporting::CALIBRATIONS;
 use serde::Deserialize;
 
@@ -12,7 +13,6 @@ use crate::operations::calibration::store::Calibration;
 use crate::operations::cluster::Cluster;
 use crate::operations::error::Result;
 use crate::operations::tables::{SupportingTable, network_name};
-use crate::sql_text::{identifier, literal};
 
 /// The kinds of the sites that have one.
 #[derive(Default)]

@@ -19,6 +19,7 @@ use overlay_air_rules::calibration::network::{
 use overlay_air_rules::calibration::report::format_utc;
 use overlay_air_rules::health::SERIES_DAYS;
 use overlay_core::plural::plural;
+use overlay_core::quote::{identifier, literal};
 use overlay_core::supporting::CALIBRATIONS;
 use serde::{Deserialize, Serialize};
 
@@ -29,7 +30,6 @@ use super::store::{self, Calibration};
 use crate::operations::cluster::Cluster;
 use crate::operations::error::{OperationError, Result};
 use crate::operations::tables::{SupportingTable, view};
-use crate::sql_text::{identifier, literal};
 
 pub use self::request::Request;
 

@@ -7,6 +7,7 @@ use overlay_air_rules::calibration::model::Instrument;
 use overlay_air_rules::calibration::network::{DISTANCE_KM_MAX, Sample};
 use overlay_air_rules::calibration::statistics::Pair;
 use overlay_air_rules::{DAY_S, HOUR_S};
+use overlay_core::quote::literal;
 use serde::Deserialize;
 
 use super::kinds::Kinds;
@@ -16,7 +17,6 @@ use crate::operations::calibration::hours::Window;
 use crate::operations::cluster::Cluster;
 use crate::operations::error::{OperationError, Result};
 use crate::operations::tables::view;
-use crate::sql_text::literal;
 
 /// The maximum number of colocations. Four weeks of their hours are in memory.
 const COLOCATIONS_MAX: usize = 500;

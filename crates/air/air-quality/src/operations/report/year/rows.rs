@@ -9,6 +9,7 @@ use overlay_air_rules::limits::{DailyLimit, reference_celsius};
 use overlay_air_rules::names::unit_symbol;
 use overlay_air_rules::units::convert;
 use overlay_core::Date;
+use overlay_core::quote::literal;
 use serde::Deserialize;
 
 use crate::operations::calibration::{distance_sql, format_utc};
@@ -16,7 +17,6 @@ use crate::operations::cluster::Cluster;
 use crate::operations::error::{OperationError, Result};
 use crate::operations::report::request::Request;
 use crate::operations::tables::view;
-use crate::sql_text::literal;
 
 /// The years of a trend, including that of the report. One line describes a longer time poorly.
 const TREND_YEARS: u16 = 10;
