@@ -1,9 +1,9 @@
 //! `overlay alert`: adds, lists, tests and removes alerts.
 
 use clap::{ArgGroup, Args, Subcommand};
-use overlay_air_quality::operations::declare::parse_duration;
 use overlay_cluster::alerts::Template;
 use overlay_core::air_index::AirIndex;
+use overlay_core::duration::parse_duration;
 use overlay_core::plural::plural;
 use overlay_output::table::TextTable;
 use overlay_transport::objects::{AlertState, AlertStatus, InstanceStatus, NewAlert, ObjectRequest};

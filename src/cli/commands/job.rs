@@ -4,10 +4,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use overlay_air_quality::monitoring::alert_text::duration;
-use overlay_air_quality::operations::declare::parse_duration;
 use overlay_client::Client;
 use overlay_cluster::jobs::{ApiKey, Area, Endpoint, Feed, JobSpec, Task};
+use overlay_core::duration::{format_duration, parse_duration};
 use overlay_node::feeds::airnow;
 use overlay_output::table::TextTable;
 use overlay_transport::objects::{JobState, JobStatus, ObjectRequest};
@@ -86,7 +85,10 @@ pub fn run(global: &GlobalArgs, command: JobCommand) -> Result<Exit, CliError> {
             let spec = arguments.to_spec()?;
             manage(global, ObjectRequest::AddJob(spec.clone()))?;
             let JobSpec { name, interval_s, task } = spec;
-            println!("{name} will {task} now and every {}; see `overlay job list`", duration(u64::from(interval_s)));
+            println!(
+                "{name} will {task} now and every {}; see `overlay job list`",
+                format_duration(u64::from(interval_s))
+            );
         }
         JobCommand::List { json: true } => println!("{}", to_json(&manage(global, ObjectRequest::ListJobs)?)?),
         JobCommand::List { json: false } => print_list(&manage(global, ObjectRequest::ListJobs)?),
@@ -178,7 +180,7 @@ fn print_list(jobs: &[JobStatus]) {
             state.to_owned(),
             job.task.clone(),
             job.server.clone().unwrap_or_default(),
-            duration(u64::from(job.interval_s)),
+            format_duration(u64::from(job.interval_s)),
             job.progress.succeeded_at.map(format_time).unwrap_or_default(),
             next_run,
         ]);

@@ -8,11 +8,12 @@ use arrow::array::RecordBatch;
 use arrow::util::display::{ArrayFormatter, FormatOptions};
 use async_trait::async_trait;
 use datafusion::prelude::SessionContext;
-use overlay_air_quality::operations::declare::{self, Options};
+use overlay_air_quality::operations::declare::Options;
 use overlay_client::Client;
 use overlay_client::tables::new_change_id;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::request::{QueryKind, QuerySpec};
+use overlay_core::duration::parse_duration;
 use overlay_engine::message::ScanPath;
 use overlay_transport::objects::ObjectRequest;
 use overlay_transport::services::TableEdit;
@@ -83,7 +84,7 @@ impl NodeSession {
                 "value" => options.values.push(value.to_owned()),
                 "parameter" => options.parameter = Some(value.to_owned()),
                 "unit" => options.unit = Some(value.to_owned()),
-                "duration" => options.duration_s = Some(declare::parse_duration(value).unwrap()),
+                "duration" => options.duration_s = Some(parse_duration(value).unwrap()),
                 "correction" => options.checks.corrections.push(value.to_owned()),
                 "checked" => options.is_checked = true,
                 _ => panic!("DECLARE does not support --{name}"),

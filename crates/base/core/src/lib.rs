@@ -14,7 +14,7 @@
 //! - [`aqi`]: the breakpoints of the Air Quality Index, for SQL functions and generated data.
 //! - [`jurisdiction`], [`air_index`]: the authorities whose rules a network can follow, and their indices.
 //! - [`stats`], [`row_counts`]: partition statistics and the row counts of writes.
-//! - [`date_summary`], [`plural`], [`suggestion`]: helpers for formatting messages.
+//! - [`date_summary`], [`duration`], [`plural`], [`suggestion`]: helpers for formatting messages.
 //! - [`quote`]: names and strings in SQL statements.
 //! - [`second_set`]: the times of the readings in a summary.
 //! - [`lengths`]: checked integer narrowing.
@@ -40,6 +40,7 @@ pub mod calibrations;
 pub mod date;
 pub mod date_summary;
 pub mod declaration;
+pub mod duration;
 pub mod flags;
 pub mod ids;
 pub mod jurisdiction;

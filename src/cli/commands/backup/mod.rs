@@ -8,10 +8,9 @@ mod tokens;
 use std::num::NonZeroUsize;
 use std::time::Duration;
 
-use overlay_air_quality::monitoring::alert_text;
-use overlay_air_quality::operations::declare::parse_duration;
 use overlay_client::Client;
 use overlay_cluster::jobs::BackupTask;
+use overlay_core::duration::{format_duration, parse_duration};
 use overlay_core::plural::plural;
 use overlay_export::archive::Archive;
 use overlay_export::backup::{Backup, BackupError, Verification};
@@ -89,7 +88,7 @@ async fn schedule(client: &Client, arguments: &BackupArgs, interval_s: u32) -> R
     let keep = arguments.keep.unwrap_or(SCHEDULED_KEEP_DEFAULT);
     let spec = BackupTask { location: location.clone(), keep }.every(interval_s);
     client.manage_objects(&ObjectRequest::AddJob(spec)).await.map_err(to_cli_error(client))?;
-    let interval = alert_text::duration(u64::from(interval_s));
+    let interval = format_duration(u64::from(interval_s));
     println!("the node backs up to {location} now and every {interval}, and keeps {}", plural(keep, "snapshot"));
     for _ in 0..POLLS_MAX {
         let jobs = client.manage_objects(&ObjectRequest::ListJobs).await.map_err(to_cli_error(client))?.jobs;

@@ -6,6 +6,7 @@ use overlay_air_quality::operations::site::Edit;
 use overlay_air_quality::reserved_names::{is_measurement, owner};
 use overlay_client::Client;
 use overlay_cluster::tables::TableEntry;
+use overlay_core::duration::parse_duration;
 use overlay_core::jurisdiction::Jurisdiction;
 use overlay_core::time_zone::TimeZone;
 use overlay_import::Stamp;
@@ -57,13 +58,13 @@ pub struct DeclareArgs {
     #[arg(long, value_name = "ZONE", requires = "values", allow_hyphen_values = true)]
     time_zone: Option<String>,
     /// The length of a reading, such as 15m, 1h or 1d [default: a day for dates, otherwise an instant]
-    #[arg(long, requires = "values", value_parser = declare::parse_duration)]
+    #[arg(long, requires = "values", value_parser = parse_duration)]
     duration: Option<u32>,
     /// Whether a time is the start or the end of its reading [default: start]
     #[arg(long, value_name = "start|end", requires = "values")]
     stamp: Option<Stamp>,
     /// The time from one reading to the next, such as 2m; it decides whether an hour is complete [default: inferred]
-    #[arg(long, value_name = "DURATION", requires = "values", value_parser = declare::parse_duration)]
+    #[arg(long, value_name = "DURATION", requires = "values", value_parser = parse_duration)]
     interval: Option<u32>,
     /// The valid readings of a value or a parameter, such as PM2.5=0:1000
     #[arg(long = "range", value_name = "[VALUE=]MIN:MAX", requires = "values", allow_hyphen_values = true)]

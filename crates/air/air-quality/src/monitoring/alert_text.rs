@@ -11,6 +11,7 @@ use overlay_air_rules::warning::is_reassuring;
 use overlay_cluster::alerts::{AlertRule, Instance, InstanceKind, Link, Notification, Row, SITE_ID, Template};
 use overlay_core::TableSchema;
 use overlay_core::air_index::{AirIndex, Category};
+use overlay_core::duration::format_duration;
 use overlay_core::plural::plural;
 use overlay_core::time_zone::TimeZone;
 use serde_json::Value;
@@ -123,9 +124,9 @@ fn headline(rule: &AlertRule, notification: &Notification, purpose: Purpose) -> 
     let instances = &notification.instances;
     let mark = if purpose == Purpose::Test { "TEST of the alert " } else { "" };
     let condition = match rule.template {
-        Some(Template::Silent { seconds }) => format!(" (no reading for {})", duration(seconds.into())),
+        Some(Template::Silent { seconds }) => format!(" (no reading for {})", format_duration(seconds.into())),
         Some(Template::Aqi { index, lowest }) => format!(" ({} of {lowest} or more)", index.scale().label),
-        Some(Template::Stuck { seconds }) => format!(" (no change for {})", duration(seconds.into())),
+        Some(Template::Stuck { seconds }) => format!(" (no change for {})", format_duration(seconds.into())),
         Some(Template::Health) => " (sensors to distrust)".to_owned(),
         None => String::new(),
     };
@@ -191,7 +192,7 @@ fn finding(template: Template, row: &Row, now_ms: u64) -> Option<String> {
             let seen_ms = instant_ms(row, "last_seen")?;
             let seen = local_time(seen_ms, time_zone);
             match u64::try_from(now_ms as i64 - seen_ms) {
-                Ok(age_ms) => format!("no reading for {}, since {seen}", duration(age_ms / 1000)),
+                Ok(age_ms) => format!("no reading for {}, since {seen}", format_duration(age_ms / 1000)),
                 Err(_) => format!("its clock is ahead, with a reading of {seen}"),
             }
         }
@@ -216,7 +217,7 @@ fn rating(index: AirIndex, row: &Row, now_ms: u64) -> Option<String> {
         format!("{}, {} {shown}, {parameter} {}", category(index, aqi)?.name, index.scale().label, quantity(row)?);
     let Some(seen_ms) = instant_ms(row, "last_seen") else { return Some(text) };
     let age_ms = now_ms.saturating_sub(seen_ms.unsigned_abs());
-    Some(format!("last reading {} ago was {text}", duration(age_ms / 1000)))
+    Some(format!("last reading {} ago was {text}", format_duration(age_ms / 1000)))
 }
 
 /// Describes an instance that has ended. Its values are omitted, because they are those of its last firing row.
@@ -231,7 +232,7 @@ fn ending(template: Option<Template>, instance: &Instance, now_ms: u64) -> Strin
             join([site(row), detail.cloned().unwrap_or_default()], ", ")
         }
     };
-    let lasted = duration(now_ms.saturating_sub(instance.started_at) / 1000);
+    let lasted = format_duration(now_ms.saturating_sub(instance.started_at) / 1000);
     let text = join([format!("Ended after {lasted}"), subject], ": ");
     if has_ended_unmeasured(template, instance) {
         return format!("{text} has no usable value, so the air may still be polluted");
@@ -316,19 +317,6 @@ fn local_time(unix_ms: i64, time_zone: Option<&str>) -> String {
     let time_zone: TimeZone = time_zone.and_then(|name| name.parse().ok()).unwrap_or_default();
     let time = DateTime::from_timestamp_millis(unix_ms).unwrap_or_default();
     time.with_timezone(&time_zone.rules()).format("%Y-%m-%d %H:%M %Z").to_string()
-}
-
-/// Formats a duration, as in `2 h 5 min`.
-pub fn duration(seconds: u64) -> String {
-    let hours = seconds / 3600;
-    let minutes = seconds / 60 % 60;
-    match (hours, minutes) {
-        (0, 0) => format!("{seconds} s"),
-        (0, _) => format!("{minutes} min"),
-        (48.., _) => plural(hours / 24, "day"),
-        (_, 0) => format!("{hours} h"),
-        _ => format!("{hours} h {minutes} min"),
-    }
 }
 
 /// Joins the parts that are not empty.

@@ -380,15 +380,6 @@ pub fn advice(table: &str, schema: &TableSchema) -> String {
     }
 }
 
-/// Parses a duration such as `15m` into seconds.
-pub fn parse_duration(text: &str) -> Result<u32, DeclareError> {
-    let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()));
-    let units = [("s", 1), ("m", 60), ("min", 60), ("h", 3600), ("d", 86_400)];
-    let unit_s = units.into_iter().find_map(|(name, seconds)| (name == unit).then_some(seconds));
-    let seconds = number.parse::<u32>().ok().zip(unit_s).and_then(|(number, unit_s)| number.checked_mul(unit_s));
-    seconds.ok_or(DeclareError::InvalidDuration)
-}
-
 /// Describes how the views interpret the times of a declared table. `is_placed` says that an edit gives its site a
 /// position.
 pub fn assumptions(declaration: &Declaration, schema: &TableSchema, is_placed: bool) -> String {

@@ -24,8 +24,6 @@ pub enum DeclareError {
 
     #[error("--stamp end needs the --duration of a reading")]
     MissingDuration,
-    #[error("expected a whole number followed by s, m, h or d")]
-    InvalidDuration,
 
     #[error("--value names the column {0:?} twice")]
     RepeatedValue(String),

@@ -6,12 +6,12 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-use overlay_air_quality::monitoring::alert_text::duration;
 use overlay_cluster::tokens::{AccessRole, AccessToken, InvitationError, Person};
 use overlay_core::Team;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::api::table_scope::TableScope;
+use overlay_core::duration::format_duration;
 use overlay_host::os;
 use overlay_membership::context::NodeContext;
 use overlay_membership::token_authority::confirm_on_leader;
@@ -118,7 +118,10 @@ async fn invite(
     }
     let lifetime_s = new.lifetime_s.unwrap_or(LIFETIME_S_DEFAULT);
     if !LIFETIME_S.contains(&lifetime_s) {
-        return Err(invalid(format!("the link would work for {}; choose from 1 s to 30 days", duration(lifetime_s))));
+        return Err(invalid(format!(
+            "the link would work for {}; choose from 1 s to 30 days",
+            format_duration(lifetime_s)
+        )));
     }
     let hash = token_hash(checked_digits(&code)?);
     let created_s = os::unix_time().as_secs();

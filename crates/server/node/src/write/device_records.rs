@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use overlay_air_quality::monitoring::alert_text::duration;
 use overlay_cluster::tokens::AccessToken;
+use overlay_core::duration::format_duration;
 use overlay_devices::budget::{Budget, Claims, Excess};
 use overlay_devices::clocks::{Clocks, NodeError, Now, StoredClocks};
 use overlay_membership::context::NodeContext;
@@ -219,7 +219,7 @@ fn now(node: &NodeContext) -> Now {
 /// Describes the lead of a clock to the nearest minute, as in `2 h fast`.
 fn describe_offset(offset_ns: i64) -> String {
     let minutes = (offset_ns.unsigned_abs() / 1_000_000_000 + 30) / 60;
-    format!("{} {}", duration(60 * minutes), if offset_ns > 0 { "fast" } else { "slow" })
+    format!("{} {}", format_duration(60 * minutes), if offset_ns > 0 { "fast" } else { "slow" })
 }
 
 #[cfg(test)]

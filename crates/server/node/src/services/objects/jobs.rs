@@ -8,7 +8,6 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
-use overlay_air_quality::monitoring::alert_text::duration;
 use overlay_air_quality::operations::calibration::network;
 use overlay_client::Client;
 use overlay_cluster::jobs::{BACKUP_JOB, Endpoint, Job, JobSpec, Progress, Task};
@@ -16,6 +15,7 @@ use overlay_cluster::tables::ChangeId;
 use overlay_cluster::tokens::AccessRole;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
+use overlay_core::duration::format_duration;
 use overlay_runtime::periodic;
 use overlay_runtime::problems::{ProblemKind, Problems};
 use overlay_transport::cluster_key::ClusterKey;
@@ -161,7 +161,7 @@ impl Jobs {
 
     fn check(&self, spec: &JobSpec) -> Result<(), Failure> {
         check_length("the job", &serde_json::json!(spec).to_string(), SPEC_BYTES_MAX)?;
-        let interval = duration(u64::from(spec.interval_s));
+        let interval = format_duration(u64::from(spec.interval_s));
         if matches!(spec.task, Task::Backup(_)) && spec.interval_s < BACKUP_INTERVAL_S_MIN {
             return Err(invalid(format!(
                 "a backup every {interval} would soon replace all older snapshots; choose from 1 hour to 7 days"
