@@ -1,5 +1,5 @@
 // Draws the charts of a report. `overlay report` and `overlay calibrate -o` put this script into their pages, and the
-// data of each chart into a `data-chart` attribute (crates/air/air-quality/src/html/chart.rs).
+// data of each chart into a `data-chart` attribute (crates/base/output/src/html/chart.rs).
 
 import type { EChartsOption, SeriesOption } from "echarts";
 import { init, use } from "echarts/core";

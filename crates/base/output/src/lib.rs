@@ -6,6 +6,7 @@
 //! - `format` and [`destination`] select the format and open the output.
 //! - [`table`] renders aligned tables, `markdown` those of reports, and [`snapshot`] the live view of a cluster.
 //! - [`footer`], [`chunk_sizes`] and [`unassigned_days`] produce the summary and notes for stderr.
+//! - [`html`] renders pages with charts.
 
 use std::io::{self, BufWriter, IntoInnerError, IsTerminal, Write};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -29,6 +30,7 @@ pub mod chunk_sizes;
 pub mod destination;
 pub mod footer;
 mod format;
+pub mod html;
 mod markdown;
 pub mod snapshot;
 pub mod table;

@@ -7,10 +7,11 @@ use overlay_air_rules::limits::DailyLimit;
 use overlay_air_rules::units::unit_for;
 use overlay_core::air_index::Category;
 use overlay_core::plural::{agree, plural};
+use overlay_output::html::chart::{Axis, Chart, Mark, Series};
+use overlay_output::html::page::{document, table};
 
-use super::chart::{Axis, Chart, Mark, Series};
+use super::labels::{STALE_NOTICE, minute, unit_label};
 use super::monthly_quality::{self, amount, number};
-use super::page::{STALE_NOTICE, document, minute, table, unit_label};
 use crate::operations::report::{Day, Exceedance, Report, weekday};
 
 /// The default heading.

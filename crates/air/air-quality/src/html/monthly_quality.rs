@@ -1,8 +1,9 @@
 //! The sections of a month's page that describe its data: completeness, exclusions, calibrations and errors.
 
 use maud::{Markup, html};
+use overlay_output::html::page::table;
 
-use super::page::{minute, table, unit_label};
+use super::labels::{minute, unit_label};
 use crate::operations::report::Report;
 
 /// The statuses of `TABLE_checked`, with their meaning for readers.

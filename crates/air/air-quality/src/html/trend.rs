@@ -3,9 +3,9 @@
 use maud::{Markup, html};
 use overlay_air_rules::month::Month;
 use overlay_air_rules::trend::{Direction, MONTHS_MAX, MonthlyMeans, NoTrend, Trend};
+use overlay_output::html::chart::{Axis, Chart, Mark, Series};
 
-use super::chart::{Axis, Chart, Mark, Series};
-use super::page::unit_label;
+use super::labels::unit_label;
 
 /// The note that explains the trends of a page.
 pub const METHOD: &str = "A trend compares each month with the same month of other years (the seasonal Theil-Sen \

@@ -6,9 +6,10 @@ use maud::{Markup, html};
 use overlay_air_rules::wind::{
     CELL_HOURS_MIN, Finding, HOURS_MIN, RATIO_MIN, Rose, SECTOR_HOURS_MIN, SECTOR_WEEKS_MIN, Scale, Total,
 };
+use overlay_output::html::chart::{Axis, Chart, Mark, Series};
+use overlay_output::html::page::table;
 
-use super::chart::{Axis, Chart, Mark, Series};
-use super::page::{table, unit_label};
+use super::labels::unit_label;
 use crate::operations::report::wind::{NoRose, SiteRose, Wind};
 
 const COMPASS: [&str; 16] = [

@@ -1,10 +1,10 @@
 //! Presents a comparison as text, as JSON and as a page with charts.
 
 use maud::{Markup, html};
-use overlay_air_quality::html::chart::{Axis, Chart, Mark, Series};
-use overlay_air_quality::html::page;
 use overlay_bench::rounds::{Figures, Spread};
 use overlay_core::plural::plural;
+use overlay_output::html::chart::{Axis, Chart, Mark, Series};
+use overlay_output::html::page;
 use overlay_output::table::{TextTable, format_count, wrap};
 use serde::Serialize;
 

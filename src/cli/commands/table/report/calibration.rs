@@ -1,10 +1,11 @@
 //! The page of a calibration, with the same figures as the text of `overlay calibrate`.
 
 use maud::{Markup, html};
-use overlay_air_quality::html::chart::{Axis, Chart, Mark, Series};
-use overlay_air_quality::html::page::{document, minute, table, unit_label};
+use overlay_air_quality::html::labels::{minute, unit_label};
 use overlay_air_quality::operations::calibration::{Interval, Metrics, Pair, Period, Report, SiteReport, Values};
 use overlay_output::Column;
+use overlay_output::html::chart::{Axis, Chart, Mark, Series};
+use overlay_output::html::page::{document, table};
 
 use crate::cli::commands::table::calibrate::{
     EVALUATION_COLUMNS, PRECISION_COLUMNS, describe_interval, describe_spread_target, describe_targets, formula, setup,

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use overlay_air_rules::trend::{Direction, Trend};
 use overlay_core::plural::{agree, plural};
 
-use crate::html::page::unit_label;
+use crate::html::labels::unit_label;
 use crate::html::{trend, wind};
 use crate::operations::report::year::{Comparison, Outcome, Pollutant, SiteValue, YearReport};
 

@@ -4,10 +4,11 @@ mod answers;
 
 use maud::{Markup, html};
 use overlay_core::plural::plural;
+use overlay_output::html::page::{document, table};
 
 pub use self::answers::{Answer, answers};
 use self::answers::{list, number, quantity, site_amount, trend_subject};
-use super::page::{STALE_NOTICE, document, minute, table, unit_label};
+use super::labels::{STALE_NOTICE, minute, unit_label};
 use super::{trend, wind};
 use crate::operations::report::year::{Comparison, Outcome, Pollutant, SiteValue, YearReport};
 

@@ -4,14 +4,9 @@ use std::io::Read;
 
 use flate2::read::GzDecoder;
 use maud::{DOCTYPE, Markup, PreEscaped, html};
-use overlay_air_rules::names::unit_symbol;
 
 /// The maximum number of rows in a table: about three printed pages.
 const ROWS_MAX: usize = 100;
-
-/// The caveat of a report that may lack the latest writes.
-pub(super) const STALE_NOTICE: &str =
-    "The server could not confirm that it has the latest readings, so some may be missing.";
 
 const STYLE: &str = include_str!("page.css");
 
@@ -91,19 +86,6 @@ pub fn table(caption: &str, headings: &[&str], rows: &[Vec<String>]) -> Markup {
 
 fn alignment(heading: &str) -> Option<&'static str> {
     heading.starts_with('>').then_some("number")
-}
-
-/// Returns the usual spelling of a unit of the views.
-pub fn unit_label(unit: &str) -> &str {
-    if unit.is_empty() { "(unit unknown)" } else { unit_symbol(unit) }
-}
-
-/// Shortens a time in RFC 3339, in UTC, to its date and minute. An empty one is no limit.
-pub fn minute(time: &str) -> String {
-    if time.is_empty() {
-        return "no limit".to_owned();
-    }
-    time.get(..16).unwrap_or(time).replace('T', " ")
 }
 
 #[cfg(test)]
