@@ -19,7 +19,8 @@ pub fn bench(criterion: &mut Criterion) {
     let rows_query = QueryKind::Range(range);
     for data in super::data::datasets() {
         let directory = tempfile::tempdir().expect("the temporary directory is writable");
-        let engine = LocalQueryEngine::open(&data.config(directory.path())).expect("the cache can be loaded");
+        let engine = LocalQueryEngine::open(&data.config(directory.path()), overlay_air_quality::extension())
+            .expect("the cache can be loaded");
         let run_query = |query: &QueryKind, scan_path: ScanPath| {
             let mut batches = Vec::new();
             let execution =

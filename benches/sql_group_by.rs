@@ -22,7 +22,8 @@ pub fn bench(criterion: &mut Criterion) {
     group.sample_size(20);
     for data in super::data::datasets() {
         let directory = tempfile::tempdir().expect("the temporary directory is writable");
-        let engine = LocalQueryEngine::open(&data.config(directory.path())).expect("the cache can be loaded");
+        let engine = LocalQueryEngine::open(&data.config(directory.path()), overlay_air_quality::extension())
+            .expect("the cache can be loaded");
         group.throughput(Throughput::Elements(data.rows()));
         for (name, sql) in STATEMENTS {
             let query = QueryKind::Sql(sql.to_owned());

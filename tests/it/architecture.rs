@@ -132,7 +132,7 @@ fn only_programs_and_configured_directories_use_the_airnow_parser() {
 }
 
 /// The modules of the node, from the lowest to the highest.
-const NODE_LAYERS: &str = "partitions configured replicas write::queues write::batch write::locks write::expiry_clock \
+const NODE_LAYERS: &str = "import_select partitions configured replicas write::queues write::batch write::locks write::expiry_clock \
     write::device_records \
     write::fence write::writer write::check_table_name write::permissions write::adoption write::workspace \
     write::supporting write::privacy write::jurisdiction \
@@ -321,6 +321,7 @@ fn only_air_quality_code_names_columns() {
         "crates/base/core/src/site_edits.rs",
         "crates/air/devices/src/",
         "crates/engine/import/src/preset/",
+        "crates/engine/planner/src/range_query.rs",
         "crates/engine/sql/src/syntax/table_functions.rs",
     ];
     assert_confined(&names.iter().map(String::as_str).collect::<Vec<_>>(), &allowed);

@@ -40,7 +40,12 @@ pub async fn open(global: &GlobalArgs, query: &QueryKind, interrupt: &Interrupt)
         Err(error) if files.is_empty() => return Err(error),
         _ => {
             let memory_bytes_max = usize::try_from(MEMORY_BYTES_DEFAULT).unwrap_or(usize::MAX);
-            let engine = LocalQueryEngine::from_store(Arc::default(), Vec::new(), memory_bytes_max);
+            let engine = LocalQueryEngine::from_store(
+                Arc::default(),
+                Vec::new(),
+                memory_bytes_max,
+                overlay_air_quality::extension(),
+            );
             let engine = engine.map_err(|error| CliError::from_error(Exit::FAILED, &error))?;
             LocalTables { engine, deadline: Duration::from_secs(DEADLINE_S_DEFAULT), has_rejects: false }
         }
@@ -77,7 +82,9 @@ async fn open_configured(target: &Target, interrupt: &Interrupt) -> Result<Local
         return Err(CliError::new(Exit::USAGE, message).hint("omit --local to query the tables of the node"));
     }
     let config = Arc::clone(&target.config);
-    let opened = interrupt.guard(tokio::task::spawn_blocking(move || LocalQueryEngine::open(&config))).await?;
+    let opened = interrupt
+        .guard(tokio::task::spawn_blocking(move || LocalQueryEngine::open(&config, overlay_air_quality::extension())))
+        .await?;
     let opened = opened.map_err(|error| {
         CliError::with_cause(Exit::FAILED, "the task that loads the data for --local stopped unexpectedly", &error)
     })?;

@@ -104,10 +104,11 @@ async fn each_dataset_is_queried_by_its_table_name() {
         ),
     ];
     let local_config = parse_config(&config_json);
-    let local_engine = tokio::task::spawn_blocking(move || LocalQueryEngine::open(&local_config))
-        .await
-        .expect("the task does not panic")
-        .expect("the local engine opens");
+    let local_engine =
+        tokio::task::spawn_blocking(move || LocalQueryEngine::open(&local_config, overlay_air_quality::extension()))
+            .await
+            .expect("the task does not panic")
+            .expect("the local engine opens");
     // Run each statement twice to exercise the plan cache.
     for (statement, count, partitions) in cases.iter().chain(&cases) {
         let result = cluster.query(sql(statement)).await.unwrap_or_else(|failure| panic!("{statement}: {failure}"));

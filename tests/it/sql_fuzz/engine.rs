@@ -99,8 +99,13 @@ pub struct LocalEngine {
 impl LocalEngine {
     pub fn new(table: &StoredTable) -> LocalEngine {
         LocalEngine {
-            local: LocalQueryEngine::from_store(table.store(|_| false), vec![table.pinned()], 64 << 20)
-                .expect("the threads start"),
+            local: LocalQueryEngine::from_store(
+                table.store(|_| false),
+                vec![table.pinned()],
+                64 << 20,
+                overlay_air_quality::extension(),
+            )
+            .expect("the threads start"),
             runtime: runtime(),
         }
     }

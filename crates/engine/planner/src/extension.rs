@@ -16,6 +16,14 @@ pub struct Extension {
     pub views: &'static [View],
 }
 
+impl Extension {
+    /// Returns whether `name` is `table` or one of its built-in views.
+    pub fn is_table_or_view(&self, name: &str, table: &str) -> bool {
+        name.strip_prefix(table)
+            .is_some_and(|rest| rest.is_empty() || self.views.iter().any(|view| view.suffix == rest))
+    }
+}
+
 /// The constant arguments of a view, as in `FROM t_daily(hours_min => 9)`, by name.
 pub type ViewArguments = BTreeMap<String, String>;
 

@@ -24,6 +24,9 @@ use datafusion::sql::parser::Statement;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use overlay_core::api::request::Dialect;
+use overlay_core::api::request::QueryKind;
+use overlay_core::pinned_table::PinnedTable;
+use overlay_core::time_zone::TimeZone;
 use overlay_engine::exchange::leaf_reader::QueryContext;
 use overlay_engine::execution::memory_grant::MemoryGrant;
 use overlay_engine::execution::metered_memory::with_metered_pool;
@@ -54,6 +57,7 @@ use crate::plan_cache::{
 use crate::pushdown::aggregates::has_partial_state;
 use crate::pushdown::{early_grouping, join_order, shared_groupings};
 use crate::query_plan::{EarlyStopCauses, QueryPlan, plan_context, register_leaves, unwrap_lone_leaf};
+use crate::range_query::table_query;
 use crate::statement_time;
 use crate::string_views::{with_dictionaries, with_views};
 use crate::tables::query_tables::{QueryTables, has_lookup_tables};
@@ -163,6 +167,29 @@ impl Planner {
             templates: Templates::default(),
             metadata_cache: Mutex::default(),
             system_schema: OnceLock::new(),
+        })
+    }
+
+    /// Returns the functions and views that the planner adds.
+    pub fn extension(&self) -> &Extension {
+        &self.extension
+    }
+
+    /// Converts a client's query for [`Self::plan`]. The dates and the hour of a range query are in `time_zone`.
+    ///
+    /// # Errors
+    /// [`PlanError::Invalid`] if a range query does not fit `tables`.
+    pub fn resolve<'a>(
+        &self,
+        kind: &'a QueryKind,
+        tables: &[PinnedTable],
+        time_zone: TimeZone,
+    ) -> Result<Query<'a>, PlanError> {
+        Ok(match kind {
+            QueryKind::Sql(sql) => Query::Sql(sql),
+            QueryKind::Range(filter) => {
+                Query::Table(Box::new(table_query(filter, tables, time_zone, &self.extension)?))
+            }
         })
     }
 

@@ -25,6 +25,7 @@ pub mod certificates;
 mod configured;
 mod error;
 pub mod feeds;
+pub mod import_select;
 pub mod members;
 pub mod monitor;
 mod notify;

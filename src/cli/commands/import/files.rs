@@ -6,12 +6,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use overlay_air_quality::EnginePlanner;
 use overlay_client::tables::new_change_id;
 use overlay_cluster::tables::TableEntry;
 use overlay_core::TableSchema;
 use overlay_core::stats::{ColumnStats, PartitionStats};
 use overlay_import::{ExistingTable, Input, Options, Prepared, Report};
+use overlay_node::import_select::EnginePlanner;
 use overlay_node::write::entry::companion::Companion;
 use overlay_transport::services::TableEdit;
 use tempfile::TempDir;
@@ -53,7 +53,7 @@ pub async fn stage(
     let cancel = Arc::clone(&options.cancel);
     let shown = Arc::clone(&progress);
     let options = Options {
-        planner: Some(Arc::new(EnginePlanner)),
+        planner: Some(Arc::new(EnginePlanner(overlay_air_quality::extension()))),
         progress: Some(Arc::new(move |update| shown.show(update))),
         temp_dir: Some(temp_dir.path().to_owned()),
         ..options

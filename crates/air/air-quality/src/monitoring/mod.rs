@@ -18,7 +18,6 @@ use overlay_core::quote::{identifier, literal};
 use crate::model::layout::has_views;
 use crate::model::site_tables::has_status;
 use crate::operations::declare::advice;
-use crate::views::VIEWS;
 pub use crate::views::current::pollutants;
 use crate::views::current::{self, is_pollutant};
 use crate::views::health::REASON_COLUMN;
@@ -56,11 +55,6 @@ pub fn check_views(table: &str, schema: &TableSchema) -> Result<(), MonitoringEr
         return Ok(());
     }
     Err(MonitoringError::NoViews { table: table.to_owned(), advice: advice(table, schema) })
-}
-
-/// Returns whether `name` is `table` or one of its views.
-pub fn is_table_or_view(name: &str, table: &str) -> bool {
-    name.strip_prefix(table).is_some_and(|rest| rest.is_empty() || VIEWS.iter().any(|view| view.suffix == rest))
 }
 
 /// Returns the statement of a template, and the one that checks whether the data is of use for it.

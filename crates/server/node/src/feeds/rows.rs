@@ -5,13 +5,13 @@ use std::sync::Arc;
 
 use arrow::array::RecordBatch;
 use bytes::Bytes;
-use overlay_air_quality::EnginePlanner;
 use overlay_air_quality::feeds::rows::concat;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_import::{ErrorKind, ImportSpec, Input, Options, PresetChoice};
 
 use super::FeedError;
+use crate::import_select::EnginePlanner;
 
 /// The maximum size of a file after decompression.
 pub const INPUT_BYTES_MAX: usize = 64 << 20;
@@ -31,7 +31,7 @@ fn read(input: Input, preset: &'static str, spec: ImportSpec) -> Result<RecordBa
     let options = Options {
         spec,
         preset: PresetChoice::Named(preset),
-        planner: Some(Arc::new(EnginePlanner)),
+        planner: Some(Arc::new(EnginePlanner(overlay_air_quality::extension()))),
         input_bytes_max: Some(INPUT_BYTES_MAX as u64),
         ..Options::default()
     };

@@ -28,6 +28,7 @@ use overlay_engine::exchange::scan_relay::{RemoteError, RemoteScan, ScanRelay};
 use overlay_engine::message::{ScanMessage, ScanPath, ScanRequest};
 use overlay_engine::storage::store::{MemoryPartition, Store};
 use overlay_membership::unassigned_days::{UnassignedDay, UnassignedDaySet};
+use overlay_planner::extension::Extension;
 use overlay_planner::plan_cache::RowSelection;
 use overlay_planner::session::Planner;
 use overlay_runtime::version::PROTOCOL_VERSION;
@@ -54,7 +55,7 @@ pub struct LocalQueryEngine {
 
 impl LocalQueryEngine {
     /// Loads all data from the cache, or by parsing CSV files if there is no cache.
-    pub fn open(config: &Config) -> Result<LocalQueryEngine, NodeError> {
+    pub fn open(config: &Config, extension: Extension) -> Result<LocalQueryEngine, NodeError> {
         let store = Arc::new(Store::default());
         let table_names = config.tables();
         let mut tables = Vec::new();
@@ -80,7 +81,7 @@ impl LocalQueryEngine {
             all_unassigned.push(unassigned);
         }
         let memory_bytes_max = usize::try_from(config.limits.memory_bytes_max).unwrap_or(usize::MAX);
-        let engine = LocalQueryEngine::from_store(store, tables, memory_bytes_max)?;
+        let engine = LocalQueryEngine::from_store(store, tables, memory_bytes_max, extension)?;
         Ok(LocalQueryEngine { unassigned: all_unassigned, data_warning, ..engine })
     }
 
@@ -89,12 +90,13 @@ impl LocalQueryEngine {
         store: Arc<Store>,
         tables: Vec<PinnedTable>,
         memory_bytes_max: usize,
+        extension: Extension,
     ) -> Result<LocalQueryEngine, NodeError> {
         let engine_error = |error: &dyn std::fmt::Display| NodeError::Engine(error.to_string());
 
         let threads = std::thread::available_parallelism().map_or(1, usize::from);
-        let planner = Planner::new(memory_bytes_max, threads.max(2), overlay_air_quality::extension())
-            .map_err(|error| engine_error(&error))?;
+        let planner =
+            Planner::new(memory_bytes_max, threads.max(2), extension).map_err(|error| engine_error(&error))?;
         let started = Instant::now();
         let clock: Clock = Arc::new(move || Moment::after(started.elapsed()));
         let relay = Arc::new(ScanRelay {
@@ -174,8 +176,8 @@ impl LocalQueryEngine {
             scan_path,
             meter: Arc::default(),
         });
-        let query = overlay_air_quality::engine_query(kind, &self.tables, selection.time_zone)
-            .map_err(|error| plan_failure(error, me))?;
+        let query =
+            self.planner.resolve(kind, &self.tables, selection.time_zone).map_err(|error| plan_failure(error, me))?;
         let plan = self.planner.plan(&context, &query, selection).await.map_err(|error| plan_failure(error, me))?;
         let planning_time = (self.relay.clock)().since(start);
         let schema = plan.schema();

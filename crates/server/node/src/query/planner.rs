@@ -16,7 +16,6 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use arrow::datatypes::SchemaRef;
-use overlay_air_quality::monitoring::is_table_or_view;
 use overlay_cluster::routing::forwarding::{self, Forwarding};
 use overlay_core::api::failure::Failure;
 use overlay_core::api::query_id::QueryId;
@@ -34,6 +33,7 @@ use overlay_engine::message::ScanPath;
 use overlay_membership::catalog_snapshot::CatalogSnapshot;
 use overlay_membership::context::NodeContext;
 use overlay_membership::{AGREEMENT_TIMEOUT, STARTUP_GRACE};
+use overlay_planner::extension::Extension;
 use overlay_planner::plan_cache::RowSelection;
 use overlay_planner::query_plan::QueryPlan;
 use overlay_planner::session::{PlanError, Planner, catch_panic};
@@ -188,7 +188,7 @@ impl QueryPlanner {
             let planning_started_at = self.node.now();
             let mut missing_table: Option<String> = None;
             let planning = Box::pin(async {
-                let plan = match overlay_air_quality::engine_query(&spec.kind, &context.tables, spec.time_zone) {
+                let plan = match self.planner.resolve(&spec.kind, &context.tables, spec.time_zone) {
                     Ok(query) => self.planner.plan(&context, &query, row_selection(spec)).await,
                     Err(error) => Err(error),
                 };
@@ -260,7 +260,7 @@ impl QueryPlanner {
         lost: &BTreeSet<NodeId>,
     ) -> Result<(QueryPlan, StagedPlan), Failure> {
         let planning = Box::pin(catch_panic(async {
-            let query = overlay_air_quality::engine_query(&spec.kind, &context.tables, spec.time_zone)?;
+            let query = self.planner.resolve(&spec.kind, &context.tables, spec.time_zone)?;
             let plan = self.planner.plan_for_mesh(context, &query, row_selection(spec)).await?;
             let stages = StagedPlan::new(&plan, context, lost).await?;
             Ok((plan, stages))
@@ -279,7 +279,7 @@ impl QueryPlanner {
     ) -> Result<QueryPlan, Failure> {
         let grant = self.planner.memory_grant().await;
         let planning = Box::pin(async {
-            let query = overlay_air_quality::engine_query(&spec.kind, &context.tables, spec.time_zone)?;
+            let query = self.planner.resolve(&spec.kind, &context.tables, spec.time_zone)?;
             self.planner.plan_spilling(context, &query, row_selection(spec), schema, grant, Arc::new(files)).await
         });
         self.run_planner(spec, context, planning).await
@@ -316,7 +316,7 @@ impl QueryPlanner {
     ) -> Arc<QueryContext> {
         Arc::new(QueryContext {
             team: spec.team.clone(),
-            tables: restrict_tables(Arc::clone(&snapshot.tables), &spec.tables),
+            tables: restrict_tables(Arc::clone(&snapshot.tables), &spec.tables, self.planner.extension()),
             has_system_tables: spec.tables.is_unrestricted(),
             forwarding: Arc::clone(&self.forwarding.lock()),
             asynchronous: self.node.membership.config().strategies.async_forwarding,
@@ -431,7 +431,7 @@ pub(crate) fn scan_context(
 
 /// Replaces the tables outside `scope` by empty, hidden ones. No plan can then read them, however it refers to them.
 /// Only views still read them: those that `scope` names, and those of its tables, which need [`inputs_of_views`].
-fn restrict_tables(tables: Arc<Vec<PinnedTable>>, scope: &TableScope) -> Arc<Vec<PinnedTable>> {
+fn restrict_tables(tables: Arc<Vec<PinnedTable>>, scope: &TableScope, extension: &Extension) -> Arc<Vec<PinnedTable>> {
     if scope.is_unrestricted() {
         return tables;
     }
@@ -442,7 +442,7 @@ fn restrict_tables(tables: Arc<Vec<PinnedTable>>, scope: &TableScope) -> Arc<Vec
     }
     let names = scope.names();
     let granted_views = |table: &PinnedTable| -> Vec<String> {
-        names.iter().filter(|name| is_table_or_view(name, &table.name)).cloned().collect()
+        names.iter().filter(|name| extension.is_table_or_view(name, &table.name)).cloned().collect()
     };
     let names_view = tables.iter().any(|table| match scope.includes(&table.name) {
         true => table.schema.is_view(),

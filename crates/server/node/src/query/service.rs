@@ -297,10 +297,10 @@ impl QueryService {
             catalog.tables().iter().filter(|table| !table.is_hidden() && is_listed(&table.name, &table.schema));
         let tables = tables.map(|table| (Arc::clone(&table.name), table.schema.clone()));
         let (usable, others): (Vec<_>, Vec<_>) = tables.partition(|(name, _)| principal.may_use(name));
-        let extension = overlay_air_quality::extension();
-        let mut tables = with_built_in(usable, &extension);
+        let extension = self.runner.planner.inner().extension();
+        let mut tables = with_built_in(usable, extension);
         // A token may name a built-in view without its table.
-        for (name, view) in with_built_in(others, &extension) {
+        for (name, view) in with_built_in(others, extension) {
             if principal.may_use(&name) && tables.iter().all(|(listed, _)| *listed != name) {
                 tables.push((name, view));
             }

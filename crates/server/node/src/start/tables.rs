@@ -63,8 +63,14 @@ impl Tables {
             threads: environment.threads,
             appends: Arc::default(),
         });
-        let writer =
-            Arc::new(TableWriter::new(Arc::clone(&transfers), Arc::clone(&logs), queues, Arc::clone(&runner.billing)));
+        let extension = runner.planner.inner().extension().clone();
+        let writer = Arc::new(TableWriter::new(
+            Arc::clone(&transfers),
+            Arc::clone(&logs),
+            queues,
+            Arc::clone(&runner.billing),
+            extension,
+        ));
         let reconciler = Arc::new(Reconciler::new(Arc::clone(&writer)));
         let api = Arc::new(TableApi::new(Arc::clone(&writer), Arc::clone(&reconciler)));
         runner.tables.get_or_init(|| Arc::clone(&api));

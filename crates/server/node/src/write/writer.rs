@@ -12,6 +12,7 @@ use overlay_core::api::reason::Reason;
 use overlay_core::memory;
 use overlay_core::{NodeId, PartitionId, Team};
 use overlay_membership::context::NodeContext;
+use overlay_planner::extension::Extension;
 use overlay_results::billing::Billing;
 use overlay_sql::policy;
 use overlay_storage::PartitionReplica;
@@ -45,6 +46,8 @@ pub struct TableWriter {
     pub queues: Arc<Queues>,
     /// Schedules and bills the CPU time of writes together with that of queries.
     pub billing: Arc<Billing>,
+    /// The functions and views that the planner adds.
+    pub extension: Extension,
     pub(crate) devices: Arc<DeviceRecords>,
     pub(super) locks: Locks,
     pub(super) expiry_clock: ExpiryClock,
@@ -66,6 +69,7 @@ impl TableWriter {
         logs: Arc<LogReplicas>,
         queues: Arc<Queues>,
         billing: Arc<Billing>,
+        extension: Extension,
     ) -> TableWriter {
         TableWriter {
             node: Arc::clone(&transfers.node),
@@ -74,6 +78,7 @@ impl TableWriter {
             logs,
             queues,
             billing,
+            extension,
             locks: Locks::default(),
             expiry_clock: ExpiryClock::default(),
             small_rewrite_slots: Semaphore::new(memory::scaled(REWRITES_MAX)),

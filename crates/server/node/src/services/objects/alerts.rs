@@ -10,7 +10,7 @@ use std::time::Duration;
 use arrow::datatypes::{DataType, Field};
 use overlay_air_quality::health::REASON_COLUMN;
 use overlay_air_quality::monitoring::alert_text::{self, Purpose};
-use overlay_air_quality::monitoring::{all_clear, is_table_or_view, silence_digest, upgrade, with_hysteresis};
+use overlay_air_quality::monitoring::{all_clear, silence_digest, upgrade, with_hysteresis};
 use overlay_cluster::alerts::{
     Alert, AlertRule, Evaluation, INSTANCES_MAX, Instance, InstanceKind, Notification, Pages, Row, Sightings, Template,
     repeated_labels,
@@ -449,7 +449,7 @@ impl Alerts {
         for table in catalog.tables().iter().filter(|it| it.is_current_table() && it.schema.time_column().is_some()) {
             if names.iter().any(|name| **name == *table.name) {
                 groups.push(vec![table.name.to_string()]);
-            } else if names.iter().any(|name| is_table_or_view(name, &table.name)) {
+            } else if names.iter().any(|name| self.writer.extension.is_table_or_view(name, &table.name)) {
                 groups.push(self.tables_of_views(&table.name));
             }
         }

@@ -19,7 +19,6 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt, stream};
-use overlay_air_quality::EnginePlanner;
 use overlay_air_quality::operations::{declare, site};
 use overlay_client::Client;
 use overlay_client::tables::UploadCount;
@@ -49,6 +48,7 @@ use tokio::sync::Semaphore;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
 use super::companion::Companion;
+use crate::import_select::EnginePlanner;
 use crate::write::expiry_clock::period_to_resume;
 use crate::write::live::{CELLS_MAX, LiveTables, uncertain};
 use crate::write::queues::RowWrite;
@@ -391,7 +391,7 @@ impl Importer {
             spec: upload.spec(),
             preset: upload.preset,
             is_verbatim: upload.is_verbatim,
-            planner: Some(Arc::new(EnginePlanner)),
+            planner: Some(Arc::new(EnginePlanner(self.writer.extension.clone()))),
             allows_rejects: upload.skips_invalid_rows,
             replaced: base.filter(|_| replaces).map(|version| version.schema.clone()),
             existing: base

@@ -21,7 +21,7 @@ impl Execution<'_> {
         let snapshot = writer.node.membership.catalog().snapshot();
         let stored = snapshot.tables().iter().filter(|stored| !stored.is_hidden() && table.starts_with(&*stored.name));
         let stored = stored.map(|stored| (Arc::clone(&stored.name), stored.schema.clone())).collect();
-        let candidates = with_built_in(stored, &overlay_air_quality::extension());
+        let candidates = with_built_in(stored, &writer.extension);
         let Some((_, view)) = candidates.iter().find(|(name, schema)| **name == **table && schema.is_view()) else {
             return Ok(());
         };

@@ -16,17 +16,24 @@ use overlay_functions::datetime::calendar::SECOND;
 use overlay_functions::datetime::call;
 use overlay_functions::datetime::time_zone_rules::TimeZoneRules;
 use overlay_functions::distance;
-use overlay_planner::session::PlanError;
-use overlay_planner::tables::table_query::TableQuery;
-use overlay_planner::views::stored::with_built_in;
 use overlay_sql::error::unknown_table;
+
+use crate::error::PlanError;
+use crate::extension::Extension;
+use crate::tables::table_query::TableQuery;
+use crate::views::stored::with_built_in;
 
 /// Resolves a range query against the tables. Dates and the hour are in `time_zone`.
 ///
 /// # Errors
 /// [`PlanError::Invalid`] if the table or a column does not exist, or a column is listed twice.
-pub fn table_query(filter: &RangeFilter, tables: &[PinnedTable], time_zone: TimeZone) -> Result<TableQuery, PlanError> {
-    let (table_id, table) = resolve_table(filter, tables)?;
+pub fn table_query(
+    filter: &RangeFilter,
+    tables: &[PinnedTable],
+    time_zone: TimeZone,
+    extension: &Extension,
+) -> Result<TableQuery, PlanError> {
+    let (table_id, table) = resolve_table(filter, tables, extension)?;
     let schema = table.schema.arrow();
     let condition = filter_expr(filter, table, time_zone)?;
     let used_columns = condition.iter().flat_map(Expr::column_refs).map(|column| &column.name);
@@ -59,7 +66,11 @@ pub fn table_query(filter: &RangeFilter, tables: &[PinnedTable], time_zone: Time
 ///
 /// If the query names no table, this is the first configured table. If none is configured, it is the only table
 /// added at run time or, if there are several, the one named `observations`.
-fn resolve_table<'a>(filter: &RangeFilter, tables: &'a [PinnedTable]) -> Result<(TableId, &'a PinnedTable), PlanError> {
+fn resolve_table<'a>(
+    filter: &RangeFilter,
+    tables: &'a [PinnedTable],
+    extension: &Extension,
+) -> Result<(TableId, &'a PinnedTable), PlanError> {
     let visible_tables =
         || TableId::enumerate(tables).filter(|(_, table)| !table.is_hidden() && !table.schema.is_view());
     let table_names = || visible_tables().map(|(_, table)| &*table.name).collect::<Vec<_>>();
@@ -68,7 +79,7 @@ fn resolve_table<'a>(filter: &RangeFilter, tables: &'a [PinnedTable]) -> Result<
         Some(name) => find(name).ok_or_else(|| {
             let schemas = tables.iter().filter(|table| !table.is_hidden());
             let schemas = schemas.map(|table| (table.name.clone(), table.schema.clone())).collect();
-            let is_view = with_built_in(schemas, &crate::views::extension()).iter().any(|(view, _)| **view == **name);
+            let is_view = with_built_in(schemas, extension).iter().any(|(view, _)| **view == **name);
             PlanError::Invalid(if is_view {
                 SqlError::new(SqlState::WrongObjectType, not_a_table_message(name))
             } else {
