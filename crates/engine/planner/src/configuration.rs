@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use datafusion::catalog::Session;
 use datafusion::error::{DataFusionError, Result};
 use datafusion::execution::context::QueryPlanner;
@@ -15,6 +14,7 @@ use datafusion::optimizer::extract_equijoin_predicate::ExtractEquijoinPredicate;
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_planner::{DefaultPhysicalPlanner, PhysicalPlanner};
 use datafusion::prelude::SessionConfig;
+use futures::future::BoxFuture;
 use object_store::ObjectStore;
 use overlay_core::api::request::{CATALOG, SCHEMA};
 use overlay_core::time_zone::TimeZone;
@@ -148,15 +148,25 @@ pub(crate) fn allowed_functions_context(state: &SessionState, extension: &Extens
 #[derive(Debug)]
 struct ExtendedPlanner;
 
-#[async_trait]
 impl QueryPlanner for ExtendedPlanner {
-    async fn create_physical_plan(&self, plan: &LogicalPlan, session: &dyn Session) -> Result<Arc<dyn ExecutionPlan>> {
+    // See the crate root for why this is not an `async fn`.
+    fn create_physical_plan<'a: 'f, 'b: 'f, 'c: 'f, 'f>(
+        &'a self,
+        plan: &'b LogicalPlan,
+        session: &'c dyn Session,
+    ) -> BoxFuture<'f, Result<Arc<dyn ExecutionPlan>>> {
+        physical_plan(plan, session)
+    }
+}
+
+fn physical_plan<'a>(plan: &'a LogicalPlan, session: &'a dyn Session) -> BoxFuture<'a, Result<Arc<dyn ExecutionPlan>>> {
+    Box::pin(async move {
         let planner = DefaultPhysicalPlanner::with_extension_planners(vec![
             Arc::new(GapFillPlanner),
             Arc::new(MaterializePlanner::default()),
         ]);
         planner.create_physical_plan(plan, session).await
-    }
+    })
 }
 
 /// A registry without stores: `SELECT * FROM '/etc/passwd.csv'` finds nothing.

@@ -23,6 +23,9 @@
 //! - `templates` shares physical plans between statements that differ only in their conditions.
 //! - [`session`] plans queries. It is the entry point.
 //! - [`row_select`] applies the `SELECT` of an import spec to batches.
+//!
+//! DataFusion's asynchronous traits are implemented without `#[async_trait]`. In a method with its lifetime bounds, the
+//! compiler proves again that every type of a plan is `Send`, which takes seconds (datafusion#24325).
 
 mod configuration;
 pub mod distribution;

@@ -9,7 +9,6 @@ use std::sync::{Arc, OnceLock};
 
 use arrow::array::{RecordBatch, RecordBatchOptions};
 use arrow::datatypes::{Field, Schema, SchemaRef};
-use async_trait::async_trait;
 use datafusion::catalog::Session;
 use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::common::{DataFusionError, Result, Statistics};
@@ -25,7 +24,7 @@ use datafusion::physical_plan::{
     DisplayAs, DisplayFormatType, Distribution, ExecutionPlan, PlanProperties, execute_stream,
 };
 use datafusion::physical_planner::{ExtensionPlanner, PhysicalPlanner};
-use futures::future::{BoxFuture, Shared};
+use futures::future::{BoxFuture, Shared, ready};
 use futures::stream::{self, BoxStream};
 use futures::{FutureExt, StreamExt, TryStreamExt};
 use overlay_columnar::array_size::batch_bytes;
@@ -47,18 +46,13 @@ pub(crate) struct MaterializePlanner {
     evaluations: Mutex<BTreeMap<usize, Arc<OnceLock<Evaluation>>>>,
 }
 
-#[async_trait]
-impl ExtensionPlanner for MaterializePlanner {
-    async fn plan_extension(
+impl MaterializePlanner {
+    fn plan(
         &self,
-        _: &dyn PhysicalPlanner,
         node: &dyn UserDefinedLogicalNode,
-        _: &[&LogicalPlan],
         inputs: &[Arc<dyn ExecutionPlan>],
-        _: &dyn Session,
-        _: &PhysicalPlanningContext,
-    ) -> Result<Option<Arc<dyn ExecutionPlan>>> {
-        let (Some(copy), [input]) = (node.as_any().downcast_ref::<Materialize>(), inputs) else { return Ok(None) };
+    ) -> Option<Arc<dyn ExecutionPlan>> {
+        let (Some(copy), [input]) = (node.as_any().downcast_ref::<Materialize>(), inputs) else { return None };
         // The copies are optimized separately, and may disagree on which columns can be NULL.
         let mut fields = Vec::new();
         for (named, typed) in node.schema().fields().iter().zip(input.schema().fields()) {
@@ -67,7 +61,22 @@ impl ExtensionPlanner for MaterializePlanner {
         let schema = Arc::new(Schema::new_with_metadata(fields, input.schema().metadata().clone()));
         let properties = single_partition(&schema, EmissionType::Final);
         let evaluation = Arc::clone(self.evaluations.lock().entry(copy.id()).or_default());
-        Ok(Some(Arc::new(MaterializeExec { input: Arc::clone(input), properties, evaluation })))
+        Some(Arc::new(MaterializeExec { input: Arc::clone(input), properties, evaluation }))
+    }
+}
+
+impl ExtensionPlanner for MaterializePlanner {
+    // See the crate root for why this is not an `async fn`.
+    fn plan_extension<'a: 'f, 'b: 'f, 'c: 'f, 'd: 'f, 'e: 'f, 'g: 'f, 'h: 'f, 'i: 'f, 'f>(
+        &'a self,
+        _: &'b dyn PhysicalPlanner,
+        node: &'c dyn UserDefinedLogicalNode,
+        _: &'d [&'e LogicalPlan],
+        inputs: &'g [Arc<dyn ExecutionPlan>],
+        _: &'h dyn Session,
+        _: &'i PhysicalPlanningContext,
+    ) -> BoxFuture<'f, Result<Option<Arc<dyn ExecutionPlan>>>> {
+        Box::pin(ready(Ok(self.plan(node, inputs))))
     }
 }
 

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use arrow::datatypes::SchemaRef;
-use async_trait::async_trait;
 use datafusion::catalog::{Session, TableProvider};
 use datafusion::common::{DFSchema, ToDFSchema};
 use datafusion::error::Result;
@@ -15,6 +14,7 @@ use datafusion::logical_expr::physical_planning_context::PhysicalPlanningContext
 use datafusion::logical_expr::{Expr, TableProviderFilterPushDown, TableType};
 use datafusion::physical_expr::{PhysicalExpr, conjunction_opt, create_physical_expr};
 use datafusion::physical_plan::ExecutionPlan;
+use futures::future::{BoxFuture, ready};
 use overlay_cluster::routing::TableId;
 use overlay_core::pinned_table::{PinnedPartition, PinnedTable};
 use overlay_engine::exchange::leaf_reader::{LeafSpec, QueryContext};
@@ -201,7 +201,6 @@ fn is_skip_lost(filter: &Expr) -> bool {
     matches!(filter, Expr::ScalarFunction(call) if call.name() == SKIP_LOST)
 }
 
-#[async_trait]
 impl TableProvider for OverlayTable {
     fn schema(&self) -> SchemaRef {
         Arc::clone(&self.schema)
@@ -216,13 +215,14 @@ impl TableProvider for OverlayTable {
         Ok(filters.iter().map(|filter| if self.is_pushable(filter) { Exact } else { Unsupported }).collect())
     }
 
-    async fn scan(
-        &self,
-        state: &dyn Session,
-        projection: Option<&Vec<usize>>,
-        filters: &[Expr],
+    // See the crate root for why this is not an `async fn`.
+    fn scan<'a: 'f, 'b: 'f, 'c: 'f, 'd: 'f, 'f>(
+        &'a self,
+        state: &'b dyn Session,
+        projection: Option<&'c Vec<usize>>,
+        filters: &'d [Expr],
         limit: Option<usize>,
-    ) -> Result<Arc<dyn ExecutionPlan>> {
-        Ok(Arc::new(self.leaf(state, projection, filters, limit)?))
+    ) -> BoxFuture<'f, Result<Arc<dyn ExecutionPlan>>> {
+        Box::pin(ready(self.leaf(state, projection, filters, limit).map(|leaf| Arc::new(leaf) as _)))
     }
 }

@@ -8,7 +8,6 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use arrow::datatypes::SchemaRef;
-use async_trait::async_trait;
 use datafusion::catalog::{Session, TableProvider};
 use datafusion::common::tree_node::{Transformed, TransformedResult};
 use datafusion::common::{Column, Result, ScalarValue, ToDFSchema, internal_datafusion_err};
@@ -25,6 +24,7 @@ use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::empty::EmptyExec;
 use datafusion::physical_plan::projection::ProjectionExec;
 use datafusion::physical_plan::union::UnionExec;
+use futures::future::{BoxFuture, ready};
 use overlay_columnar::ordered;
 use overlay_core::TableSchema;
 use overlay_core::stats::unix_seconds;
@@ -426,6 +426,20 @@ impl Translator<'_> {
 }
 
 impl SeriesViewProvider {
+    fn plan(
+        &self,
+        state: &dyn Session,
+        projection: Option<&Vec<usize>>,
+        filters: &[Expr],
+    ) -> Result<Arc<dyn ExecutionPlan>> {
+        let schema = datafusion::common::project_schema(self.schema.arrow(), projection)?;
+        let mut plans = Vec::new();
+        for part in &self.parts {
+            plans.extend(self.plan_part(part, Arc::clone(&schema), filters, state)?);
+        }
+        if plans.is_empty() { Ok(Arc::new(EmptyExec::new(schema))) } else { UnionExec::try_new(plans) }
+    }
+
     /// Estimates the number of rows that all parts read from their tables. Returns `None` if statistics are missing.
     pub fn estimate_scanned_rows(&self, filters: &[Expr]) -> Result<Option<f64>> {
         let mut total = 0.0;
@@ -495,7 +509,6 @@ impl SeriesViewProvider {
     }
 }
 
-#[async_trait]
 impl TableProvider for SeriesViewProvider {
     fn schema(&self) -> SchemaRef {
         Arc::clone(self.schema.arrow())
@@ -509,18 +522,14 @@ impl TableProvider for SeriesViewProvider {
         Ok(vec![TableProviderFilterPushDown::Inexact; filters.len()])
     }
 
-    async fn scan(
-        &self,
-        state: &dyn Session,
-        projection: Option<&Vec<usize>>,
-        filters: &[Expr],
+    // See the crate root for why this is not an `async fn`.
+    fn scan<'a: 'f, 'b: 'f, 'c: 'f, 'd: 'f, 'f>(
+        &'a self,
+        state: &'b dyn Session,
+        projection: Option<&'c Vec<usize>>,
+        filters: &'d [Expr],
         _limit: Option<usize>,
-    ) -> Result<Arc<dyn ExecutionPlan>> {
-        let schema = datafusion::common::project_schema(self.schema.arrow(), projection)?;
-        let mut plans = Vec::new();
-        for part in &self.parts {
-            plans.extend(self.plan_part(part, Arc::clone(&schema), filters, state)?);
-        }
-        if plans.is_empty() { Ok(Arc::new(EmptyExec::new(schema))) } else { UnionExec::try_new(plans) }
+    ) -> BoxFuture<'f, Result<Arc<dyn ExecutionPlan>>> {
+        Box::pin(ready(self.plan(state, projection, filters)))
     }
 }
