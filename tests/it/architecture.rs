@@ -132,12 +132,14 @@ fn only_programs_and_configured_directories_use_the_airnow_parser() {
 }
 
 /// The modules of the node, from the lowest to the highest.
-const NODE_LAYERS: &str = "import_select partitions configured replicas write::queues write::batch write::locks write::expiry_clock \
-    write::device_records \
-    write::fence write::writer write::check_table_name write::permissions write::adoption write::workspace \
-    write::supporting write::privacy write::jurisdiction \
-    write::transaction write::plan write::maintenance write::live write::entry write error \
-    members query feeds notify services acme certificates ports start";
+const NODE_LAYERS: &str = "http_client import_select partitions configured replicas \
+    write::queues write::batch write::locks write::expiry_clock air::write::device_records write::fence write::writer \
+    write::check_table_name write::permissions write::adoption write::workspace \
+    air::write::supporting air::write::privacy air::write::jurisdiction write::transaction write::plan \
+    air::write::earlier_statuses write::maintenance write::live air::write::companion write::entry::importer \
+    air::write::instruments air::write::device_rows air::write::senders air::write::device_filter write::entry write \
+    air::write error members query notify services::objects::checks air::service services air \
+    acme certificates ports start";
 
 /// Returns the position of a module or an item of the node in [`NODE_LAYERS`].
 fn node_layer(path: &str) -> Option<usize> {

@@ -41,7 +41,7 @@ pub struct FeedArgs {
     #[arg(long, value_name = "DATE", value_parser = |text: &str| parse_hour(text, 23), requires = "from")]
     pub to: Option<i64>,
     /// Directory that has AirNow's files below YYYY/YYYYMMDD/
-    #[arg(long, value_name = "URL", default_value = overlay_node::feeds::airnow::BASE_URL, requires = "from")]
+    #[arg(long, value_name = "URL", default_value = overlay_node::air::service::feeds::airnow::BASE_URL, requires = "from")]
     pub base_url: String,
     /// Replaced by `overlay job add`
     #[arg(long, alias = "poll", hide = true, num_args = 0..=1, default_missing_value = "true", value_parser = reject_follow)]

@@ -7,7 +7,7 @@ use clap::{Args, Subcommand};
 use overlay_client::Client;
 use overlay_cluster::jobs::{ApiKey, Area, Endpoint, Feed, JobSpec, Task};
 use overlay_core::duration::{format_duration, parse_duration};
-use overlay_node::feeds::airnow;
+use overlay_node::air::service::feeds::airnow;
 use overlay_output::table::TextTable;
 use overlay_transport::objects::{JobState, JobStatus, ObjectRequest};
 

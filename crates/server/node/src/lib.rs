@@ -7,24 +7,28 @@
 //! The node builds on [`overlay_runtime`], [`overlay_membership`], [`overlay_rpc`] and [`overlay_results`]. Each of
 //! its modules imports only those that precede it in this list, which `tests/it/architecture.rs` checks:
 //!
-//! 1. `partitions`: loading partitions into memory.
+//! 1. `partitions` loads partitions into memory, [`import_select`] plans the `select` of imports, and `http_client`
+//!    calls other servers.
 //! 2. `configured`: the files of configured tables.
 //! 3. `replicas`: storing, copying and deleting partitions and logs.
 //! 4. [`write`](mod@write): changing tables.
 //! 5. `error`: fatal errors.
 //! 6. [`members`]: joining and leaving.
 //! 7. [`query`]: planning, execution and result delivery.
-//! 8. [`feeds`] and `notify`: downloading the readings of publishers, and sending messages.
+//! 8. `notify`: sending messages.
 //! 9. [`services`] and [`monitor`]: the handlers for calls from clients, peers and the console.
 //! 10. [`acme`] and [`certificates`]: the certificate that browsers trust, and the cluster's own.
 //! 11. `ports`: the listening sockets.
 //! 12. `start`: assembles these components and spawns their tasks.
+//!
+//! [`air`] has the air-quality application. Its modules have their places in that order beside `write` and `services`.
 
 pub mod acme;
+pub mod air;
 pub mod certificates;
 mod configured;
 mod error;
-pub mod feeds;
+mod http_client;
 pub mod import_select;
 pub mod members;
 pub mod monitor;

@@ -17,9 +17,9 @@ use overlay_core::table::Granularity;
 use overlay_core::{TableSchema, readings};
 use overlay_host::os;
 use overlay_import::{ExistingTable, Input, Options, Prepared};
-use overlay_node::feeds::airnow::{Revision, UNPUBLISHED_HOURS};
-use overlay_node::feeds::download::Downloader;
-use overlay_node::feeds::{FAILURES_MAX, FeedError};
+use overlay_node::air::service::feeds::airnow::{Revision, UNPUBLISHED_HOURS};
+use overlay_node::air::service::feeds::download::Downloader;
+use overlay_node::air::service::feeds::{FAILURES_MAX, FeedError};
 use overlay_output::table::format_count;
 
 use super::write::Rows;

@@ -11,8 +11,8 @@ use overlay_cluster::tables::TableEntry;
 use overlay_core::TableSchema;
 use overlay_core::stats::{ColumnStats, PartitionStats};
 use overlay_import::{ExistingTable, Input, Options, Prepared, Report};
+use overlay_node::air::write::companion::Companion;
 use overlay_node::import_select::EnginePlanner;
-use overlay_node::write::entry::companion::Companion;
 use overlay_transport::services::TableEdit;
 use tempfile::TempDir;
 

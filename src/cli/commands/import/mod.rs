@@ -29,8 +29,8 @@ use overlay_core::TableSchema;
 use overlay_core::view::not_a_table_message;
 use overlay_host::os;
 use overlay_import::{Options, Points, is_url, preset_text};
+use overlay_node::air::write::companion::Companion;
 use overlay_node::write::check_table_name;
-use overlay_node::write::entry::companion::Companion;
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 

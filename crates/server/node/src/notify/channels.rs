@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use url::Url;
 
 use super::mail::{MASK, MailServer, Mailer, recipients};
-use crate::feeds::download::{client_builder, describe};
+use crate::http_client::{client_builder, describe};
 
 /// Starts a destination that consists of e-mail addresses.
 pub const MAILTO: &str = "mailto:";

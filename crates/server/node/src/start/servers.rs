@@ -15,9 +15,9 @@ use overlay_transport::authentication::Authenticator;
 use super::Tasks;
 use super::foundation::Foundation;
 use super::services::Endpoints;
+use crate::air::service::subscriptions;
 use crate::certificates::Watcher;
 use crate::ports::Port;
-use crate::services::objects::subscriptions;
 use crate::{NodeError, ports};
 
 /// Builds the access control of a node whose main port has the number `port_number`.

@@ -14,6 +14,14 @@ use overlay_transport::services::ClientServices;
 use super::foundation::Foundation;
 use super::links::Links;
 use super::tables::Tables;
+use crate::air::service::alerts::Alerts;
+use crate::air::service::devices::DeviceManager;
+use crate::air::service::feed_writer::FeedWriter;
+use crate::air::service::manager::AirManager;
+use crate::air::service::operations::NetworkApi;
+use crate::air::service::public::PublicCache;
+use crate::air::write::devices::DeviceWriter;
+use crate::air::write::instruments::InstrumentCache;
 use crate::members::join::MemberManager;
 use crate::members::leave::DepartureManager;
 use crate::monitor::Monitor;
@@ -27,18 +35,11 @@ use crate::query::runner::QueryRunner;
 use crate::query::service::QueryService;
 use crate::services::client::ClientApi;
 use crate::services::objects::ObjectManager;
-use crate::services::objects::alerts::Alerts;
-use crate::services::objects::devices::DeviceManager;
-use crate::services::objects::feeds::FeedWriter;
 use crate::services::objects::jobs::Jobs;
-use crate::services::objects::public::PublicCache;
-use crate::services::operations::NetworkApi;
 use crate::services::peer::PeerApi;
 use crate::services::status::StatusView;
 use crate::services::trace::Tracer;
-use crate::write::entry::devices::DeviceWriter;
 use crate::write::entry::importer::Importer;
-use crate::write::entry::instruments::InstrumentCache;
 use crate::write::entry::lines::LineWriter;
 
 /// A node's handlers, and those of their parts that have a task or that the running node keeps.
@@ -143,11 +144,9 @@ impl Services {
             connector: Arc::clone(connector),
             key: key.clone(),
         });
-        let objects = Arc::new(ObjectManager {
+        let air = AirManager {
             writer: Arc::clone(writer),
             alerts: Arc::clone(&alerts),
-            jobs: Arc::clone(&jobs),
-            people: Default::default(),
             devices: DeviceManager {
                 writer: Arc::clone(writer),
                 instruments,
@@ -156,6 +155,14 @@ impl Services {
                 listener: process.device_address,
                 turn: Default::default(),
             },
+            connector: Arc::clone(connector),
+            key: key.clone(),
+        };
+        let objects = Arc::new(ObjectManager {
+            writer: Arc::clone(writer),
+            air,
+            jobs: Arc::clone(&jobs),
+            people: Default::default(),
             connector: Arc::clone(connector),
             key: key.clone(),
         });

@@ -42,13 +42,13 @@ use tokio::time::Instant;
 use super::adoption::Target;
 use super::batch::Batch;
 use super::fence::check_fence;
-use super::jurisdiction;
 use super::permissions::check_token;
-use super::privacy::{Purpose, Review};
 use super::queues::{Pause, changed_meanwhile};
-use super::supporting::add_rows;
 use super::workspace::Workspace;
 use super::writer::{TableWriter, WRITE_OPERATION};
+use crate::air::write::jurisdiction;
+use crate::air::write::privacy::{Purpose, Review};
+use crate::air::write::supporting::add_rows;
 use crate::replicas::uploads::announce_available;
 
 /// The maximum time for which replication may continue without completing another partition.

@@ -18,10 +18,10 @@ use overlay_sql::policy;
 use overlay_storage::PartitionReplica;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-use super::device_records::DeviceRecords;
 use super::expiry_clock::ExpiryClock;
 use super::locks::Locks;
 use super::queues::Queues;
+use crate::air::write::device_records::DeviceRecords;
 use crate::partitions::to_known_partition;
 use crate::replicas::ReplicaTransfers;
 use crate::replicas::logs::LogReplicas;

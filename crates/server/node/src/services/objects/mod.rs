@@ -1,42 +1,22 @@
-//! Alerts and public pages: the objects in the catalog that are not tables.
+//! Serves the requests about objects: the entries of the catalog that are not tables. It passes those about alerts,
+//! pages, networks and devices to [`crate::air::service`].
 //!
-//! This module validates and applies the requests that manage them.
-//!
-//! - [`alerts`]: evaluates alerts on the Leader.
-//! - [`webhook`]: composes their messages, and `notifications` manages the settings for all messages.
-//! - [`devices`]: adds, lists and removes devices, and `device_settings` finds their addresses.
-//! - `instruments`: stores, lists and assigns the keys of devices.
-//! - [`jobs`]: runs scheduled jobs on the Leader, and [`feeds`] writes their downloads.
+//! - [`checks`]: the permissions, names and lengths of requests.
+//! - [`jobs`]: runs scheduled jobs on the Leader.
 //! - `backups`: makes the scheduled backup, and reports its failures.
-//! - `networks`: adds tables to networks, removes them, and sets the rules.
-//! - [`public`]: computes and caches the data of public pages, on every node.
-//! - [`subscriptions`]: subscribes to MQTT brokers on the Leader.
+//! - `notifications`: manages the settings for all messages.
 
-pub(crate) mod alerts;
 mod backups;
-mod device_settings;
-pub(crate) mod devices;
-pub(crate) mod feeds;
-mod instruments;
+pub(crate) mod checks;
 pub(crate) mod jobs;
-mod networks;
 mod notifications;
-pub(crate) mod public;
-pub(crate) mod subscriptions;
-mod webhook;
 
-use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use overlay_air_quality::{health, monitoring};
-use overlay_cluster::alerts::{Alert, AlertRule, InstanceKind, Template};
-use overlay_cluster::notifications::NotificationSettings;
-use overlay_cluster::publications::{Publication, StreetMap};
+use overlay_cluster::publications::Publication;
 use overlay_cluster::tables::ChangeId;
 use overlay_cluster::tokens::AccessRole;
-use overlay_config::{is_table_name, tile_origin};
-use overlay_core::TableSchema;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_frontend::objects::ObjectForwarder;
@@ -46,42 +26,23 @@ use overlay_transport::cluster_key::ClusterKey;
 use overlay_transport::connector::SharedConnector;
 use overlay_transport::credential::Credential;
 use overlay_transport::devices::{DeviceReply, DeviceRequest};
-use overlay_transport::objects::{NewAlert, ObjectRequest, ObjectService, Objects, TestDelivery};
+use overlay_transport::objects::{ObjectRequest, ObjectService, Objects};
 use overlay_transport::people::{PeopleReply, PeopleRequest};
 use overlay_transport::principal::Principal;
 
-use self::alerts::Alerts;
-use self::devices::DeviceManager;
+use self::checks::require;
 use self::jobs::Jobs;
+use crate::air::service::manager::AirManager;
 use crate::members::people::{People, check_invitation};
-use crate::notify::channels::{check_destination, web_origin};
 use crate::write::entry::importer::leader_client;
-use crate::write::entry::objects::update_object;
 use crate::write::fence::Fence;
 use crate::write::writer::TableWriter;
-
-const ALERTS_MAX: usize = 50;
-/// The maximum length of a name, which is 63 with the prefix of its entry.
-const NAME_BYTES_MAX: usize = 48;
-/// The maximum length of an alert's title, which starts every message.
-const TITLE_BYTES_MAX: usize = 200;
-/// The maximum length of an alert's statement.
-const SQL_BYTES_MAX: usize = 8 << 10;
-/// The maximum length of a webhook's URL, of each text of a page, and of its origins together.
-const TEXT_BYTES_MAX: usize = 2000;
-/// The maximum length of all public names of a page, with the IDs of their sites.
-const SITE_NAMES_BYTES_MAX: usize = 16_000;
-const INTERVAL_S: RangeInclusive<u32> = 1..=86_400;
-pub(super) const INTERVAL_S_DEFAULT: u32 = 60;
-pub(super) const STALE_AFTER_S_DEFAULT: u32 = 3600;
-const ONE_CONDITION: &str = "an alert needs exactly one of sql, silent_s, aqi, stuck_s and health";
 
 /// The implementation of [`ObjectService`] and [`ObjectForwarder`].
 pub struct ObjectManager {
     pub writer: Arc<TableWriter>,
-    pub alerts: Arc<Alerts>,
+    pub air: AirManager,
     pub jobs: Arc<Jobs>,
-    pub devices: DeviceManager,
     pub people: People,
     pub connector: SharedConnector,
     pub key: ClusterKey,
@@ -137,36 +98,39 @@ impl ObjectService for ObjectManager {
                     fence.around(Box::pin(self.jobs.remove(&name, change, caller))).await?
                 }
                 ObjectRequest::Devices(request) => {
-                    devices = fence.around(Box::pin(self.devices.manage(request, caller))).await?
+                    devices = fence.around(Box::pin(self.air.devices.manage(request, caller))).await?
                 }
                 ObjectRequest::AddAlert { name, alert } => {
-                    fence.around(self.change_alert(&name, Some(alert), change, caller)).await?
+                    fence.around(self.air.change_alert(&name, Some(alert), change, caller)).await?
                 }
                 ObjectRequest::RemoveAlert { name } => {
-                    fence.around(self.change_alert(&name, None, change, caller)).await?
+                    fence.around(self.air.change_alert(&name, None, change, caller)).await?
                 }
-                ObjectRequest::TestAlert { name } => test = Some(Box::pin(self.test_alert(&name, caller)).await?),
+                ObjectRequest::TestAlert { name } => test = Some(Box::pin(self.air.test_alert(&name, caller)).await?),
                 ObjectRequest::Notifications(request) => {
                     require(caller, AccessRole::Admin, "manage the notifications")?;
-                    let managing = notifications::manage(&self.writer, &self.alerts.notifier, request, change, caller);
+                    let managing =
+                        notifications::manage(&self.writer, &self.air.alerts.notifier, request, change, caller);
                     notifications = Some(fence.around(Box::pin(managing)).await?)
                 }
                 ObjectRequest::Publish(page) => {
-                    fence.around(self.publish(&page.table.clone(), Some(page), change, caller)).await?
+                    fence.around(self.air.publish(&page.table.clone(), Some(page), change, caller)).await?
                 }
                 ObjectRequest::AddToNetwork { network, table } => {
-                    fence.around(Box::pin(self.add_to_network(&network, &table, change, caller))).await?
+                    fence.around(Box::pin(self.air.add_to_network(&network, &table, change, caller))).await?
                 }
                 ObjectRequest::RemoveFromNetwork { network, table } => {
-                    fence.around(Box::pin(self.remove_from_network(&network, &table, change, caller))).await?
+                    fence.around(Box::pin(self.air.remove_from_network(&network, &table, change, caller))).await?
                 }
                 ObjectRequest::SetRules { table, rules } => {
-                    fence.around(Box::pin(self.set_rules(&table, &rules, change, caller))).await?
+                    fence.around(Box::pin(self.air.set_rules(&table, &rules, change, caller))).await?
                 }
-                ObjectRequest::Unpublish { table } => fence.around(self.publish(&table, None, change, caller)).await?,
+                ObjectRequest::Unpublish { table } => {
+                    fence.around(self.air.publish(&table, None, change, caller)).await?
+                }
             }
             let catalog = node.membership.catalog().current();
-            let alerts = catalog.objects().into_iter().map(|alert| self.alerts.status(alert, stale.as_ref()));
+            let alerts = catalog.objects().into_iter().map(|alert| self.air.alerts.status(alert, stale.as_ref()));
             let pages: Vec<Publication> = catalog.objects();
             let publications =
                 pages.into_iter().map(|page| Publication { salt: String::new(), ..page.following(&catalog) });
@@ -183,240 +147,4 @@ impl ObjectService for ObjectManager {
             Ok(objects.restricted_for(caller))
         })
     }
-}
-
-impl ObjectManager {
-    /// Adds or replaces an alert, or removes it if `new` is `None`.
-    async fn change_alert(
-        &self,
-        name: &str,
-        new: Option<NewAlert>,
-        change: ChangeId,
-        caller: &Principal,
-    ) -> Result<(), Failure> {
-        check_name(name)?;
-        let role = if caller.may_tend() { AccessRole::Caretaker } else { AccessRole::Write };
-        require(caller, role, &format!("change the alert {name}"))?;
-        if new.as_ref().is_some_and(|new| new.webhook.is_some()) {
-            require(caller, AccessRole::Caretaker, &format!("set the webhook of {name}"))?;
-        }
-        let keeps_webhook = new.as_ref().is_some_and(|new| new.keeps_webhook);
-        let rule = new.map(|new| self.rule(name, new, caller)).transpose()?;
-        if let Some(rule) = &rule
-            && let Some((InstanceKind::Error, message)) = self.alerts.evaluate(rule).await.problem
-        {
-            return Err(invalid(message));
-        }
-        let unix_ms = self.writer.node.membership.unix_ms();
-        let update = update_object(&self.writer, name, change, caller, |existing: Option<Alert>, catalog| {
-            if existing.as_ref().is_some_and(|alert| alert.rule.webhook.is_some()) {
-                require(caller, AccessRole::Caretaker, &format!("change the alert {name}, which has a webhook"))?;
-            }
-            match (existing, rule.clone()) {
-                (None, None) => Err(no_alert(name)),
-                (Some(_), None) => Ok(None),
-                (None, Some(_)) if keeps_webhook => Err(invalid(format!("the alert {name} was removed; add it again"))),
-                (None, Some(_)) if catalog.objects::<Alert>().len() >= ALERTS_MAX => {
-                    Err(invalid(format!("there are {ALERTS_MAX} alerts, which is the limit; remove one first")))
-                }
-                (None, Some(rule)) => Ok(Some(Alert::new(rule))),
-                (Some(mut alert), Some(mut rule)) => {
-                    if keeps_webhook {
-                        rule.webhook.clone_from(&alert.rule.webhook);
-                    }
-                    let pages = self.alerts.pages(&rule);
-                    if rule.webhook != alert.rule.webhook {
-                        alert.instances = self.alerts.current_instances(&alert);
-                    }
-                    alert.redefine(rule, &pages, unix_ms);
-                    Ok(Some(alert))
-                }
-            }
-        });
-        update.await
-    }
-
-    /// Posts a test message to the webhook of an alert.
-    async fn test_alert(&self, name: &str, caller: &Principal) -> Result<TestDelivery, Failure> {
-        check_name(name)?;
-        require(caller, AccessRole::Caretaker, &format!("test the alert {name}"))?;
-        let alert: Option<Alert> = self.writer.node.membership.catalog().current().object(name);
-        self.alerts.test(alert.ok_or_else(|| no_alert(name))?).await
-    }
-
-    /// Expands a template, applies the defaults, and checks the limits.
-    fn rule(&self, name: &str, new: NewAlert, caller: &Principal) -> Result<AlertRule, Failure> {
-        if new.index.is_some() && new.aqi.is_none() {
-            return Err(invalid("only the template aqi has an index; omit it"));
-        }
-        let table = new.table.as_deref();
-        let template = match (&new.sql, new.silent_s, new.aqi, new.stuck_s, new.health) {
-            (Some(_), None, None, None, false) => None,
-            (None, Some(seconds), None, None, false) => Some(Template::Silent { seconds }),
-            (None, None, Some(lowest), None, false) => Some(self.aqi_template(&new, lowest)?),
-            (None, None, None, Some(seconds), false) => Some(Template::Stuck { seconds }),
-            (None, None, None, None, true) => Some(Template::Health),
-            _ => return Err(invalid(ONE_CONDITION)),
-        };
-        let stale_after_s = new.stale_after_s.unwrap_or(STALE_AFTER_S_DEFAULT);
-        let (sql, check) = match template {
-            Some(template) => monitoring::alert_statements(self.with_views(table)?, template, stale_after_s)?,
-            None => (new.sql.unwrap_or_default(), None),
-        };
-        check_length("the title", new.title.as_deref().unwrap_or_default(), TITLE_BYTES_MAX)?;
-        check_length("the statement", &sql, SQL_BYTES_MAX)?;
-        let interval_s =
-            new.interval_s.unwrap_or(if new.health { health::ALERT_INTERVAL_S } else { INTERVAL_S_DEFAULT });
-        if !INTERVAL_S.contains(&interval_s) {
-            return Err(invalid(format!("the interval is {interval_s} s; choose one from 1 s to 1 day")));
-        }
-        if let Some(webhook) = &new.webhook {
-            check_length("the webhook", webhook, TEXT_BYTES_MAX)?;
-            let settings = NotificationSettings::of(&self.writer.node.membership.catalog().current());
-            check_destination(webhook, &settings).map_err(invalid)?;
-        }
-        if let Some(table) = table
-            && self.schema(table)?.time_column().is_none()
-        {
-            return Err(invalid(format!("table {table:?} has no time column, so it cannot be stale; omit it")));
-        }
-        Ok(AlertRule {
-            name: name.to_owned(),
-            title: new.title,
-            sql,
-            interval_s,
-            check,
-            table: new.table,
-            stale_after_s,
-            is_template: template.is_some(),
-            template,
-            webhook: new.webhook,
-            team: caller.billed_team(None),
-        })
-    }
-
-    /// Binds a threshold to its index, so that it keeps its meaning when the jurisdiction changes.
-    fn aqi_template(&self, new: &NewAlert, lowest: u32) -> Result<Template, Failure> {
-        if let Some(index) = new.index {
-            return Ok(Template::Aqi { index, lowest });
-        }
-        let table = self.with_views(new.table.as_deref())?;
-        let index = self.writer.node.membership.catalog().current().network_of(table).rules.jurisdiction().index();
-        // Such a threshold was probably meant for the US AQI, and would never be reached.
-        if let Some(shown_max) = index.scale().shown_max
-            && lowest > shown_max + 1
-        {
-            return Err(invalid(format!(
-                "{table} has the {}, which ends at {shown_max}+; choose at most {}, or name the index of {lowest}",
-                index.scale().label,
-                shown_max + 1
-            )));
-        }
-        Ok(Template::Aqi { index, lowest })
-    }
-
-    /// Publishes a table, or stops that if `new` is `None`.
-    async fn publish(
-        &self,
-        table: &str,
-        mut new: Option<Publication>,
-        change: ChangeId,
-        caller: &Principal,
-    ) -> Result<(), Failure> {
-        check_name(table)?;
-        require(caller, AccessRole::Caretaker, &format!("change the public page of {table}"))?;
-        if let Some(new) = &mut new {
-            self.with_views(Some(table))?;
-            check_length("the title", &new.title, TEXT_BYTES_MAX)?;
-            check_length("the text", new.text.as_deref().unwrap_or_default(), TEXT_BYTES_MAX)?;
-            let names = String::from_iter(new.site_names.iter().flat_map(|(id, name)| [id.as_str(), name]));
-            check_length("the list of public names", &names, SITE_NAMES_BYTES_MAX)?;
-            if let Some(map) = &new.map {
-                check_street_map(map)?;
-            }
-            check_length("the list of origins", &new.embedders.join(" "), TEXT_BYTES_MAX)?;
-            new.embedders = new.embedders.iter().map(|origin| embedder(origin)).collect::<Result<_, _>>()?;
-            new.salt = self.writer.node.new_query_id()?.to_string();
-        }
-        let update = update_object(&self.writer, table, change, caller, |existing: Option<Publication>, catalog| {
-            if new.is_some() {
-                catalog.check_not_added(table)?;
-            }
-            let index = Publication::index_for(table, catalog);
-            match (existing, new.clone().map(|page| Publication { index, ..page })) {
-                (None, None) => Err(invalid(format!("table {table} is not published; see `overlay publish`"))),
-                // Links to a site stay valid.
-                (Some(existing), Some(new)) => Ok(Some(Publication { salt: existing.salt, ..new })),
-                (_, new) => Ok(new),
-            }
-        });
-        update.await
-    }
-
-    /// Returns `table` if it has the air-quality views.
-    fn with_views<'a>(&self, table: Option<&'a str>) -> Result<&'a str, Failure> {
-        let table = table.ok_or_else(|| invalid("a template needs a table"))?;
-        monitoring::check_views(table, &self.schema(table)?)?;
-        Ok(table)
-    }
-
-    fn schema(&self, table: &str) -> Result<TableSchema, Failure> {
-        let schema = self.alerts.schema(table);
-        schema.ok_or_else(|| invalid(format!("table \"{table:.64}\" does not exist; see `overlay table list`")))
-    }
-}
-
-/// Fails unless the caller has `role`, and logs the action.
-fn require(caller: &Principal, role: AccessRole, action: &str) -> Result<(), Failure> {
-    if *caller == Principal::Anonymous {
-        return Err(Failure::new(Reason::ClusterKey, format!("the cluster key is required to {action}")));
-    }
-    if !caller.role().satisfies(role) {
-        return Err(caller.deny(action));
-    }
-    caller.audit(action);
-    Ok(())
-}
-
-fn no_alert(name: &str) -> Failure {
-    invalid(format!("no alert is named {name}; see `overlay alert list`"))
-}
-
-fn check_name(name: &str) -> Result<(), Failure> {
-    if is_table_name(name) && name.len() <= NAME_BYTES_MAX {
-        return Ok(());
-    }
-    Err(invalid(format!(
-        "invalid name \"{name:.64}\": use up to {NAME_BYTES_MAX} characters from a-z, 0-9 and _, starting with a letter"
-    )))
-}
-
-fn check_length(what: &str, text: &str, bytes_max: usize) -> Result<(), Failure> {
-    match text.len() {
-        bytes if bytes > bytes_max => Err(invalid(format!("{what} has {bytes} bytes, and the limit is {bytes_max}"))),
-        _ => Ok(()),
-    }
-}
-
-fn check_street_map(map: &StreetMap) -> Result<(), Failure> {
-    check_length("the URL of the street map", &map.tile_url, TEXT_BYTES_MAX)?;
-    check_length("the attribution", &map.attribution, TEXT_BYTES_MAX)?;
-    if tile_origin(&map.tile_url).is_none() {
-        return Err(invalid(format!(
-            "invalid street map {:?}: expected a URL with a fixed host, such as https://example.org/{{z}}/{{x}}/{{y}}.png",
-            map.tile_url
-        )));
-    }
-    Ok(())
-}
-
-/// Converts an origin into a source of the directive `frame-ancestors`.
-fn embedder(origin: &str) -> Result<String, Failure> {
-    let is_plain = |origin: &String| origin.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-:/".contains(&byte));
-    let source = if origin == "*" { Some(origin.to_owned()) } else { web_origin(origin).filter(is_plain) };
-    source.ok_or_else(|| invalid(format!("invalid origin {origin:?}: expected * or one like https://example.org")))
-}
-
-fn invalid(message: impl Into<String>) -> Failure {
-    Failure::new(Reason::InvalidQuery, message)
 }

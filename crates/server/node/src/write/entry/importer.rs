@@ -47,7 +47,7 @@ use tokio::io::{AsyncWriteExt, BufWriter};
 use tokio::sync::Semaphore;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
-use super::companion::Companion;
+use crate::air::write::companion::Companion;
 use crate::import_select::EnginePlanner;
 use crate::write::expiry_clock::period_to_resume;
 use crate::write::live::{CELLS_MAX, LiveTables, uncertain};

@@ -32,8 +32,8 @@ use overlay_transport::services::{RejectedRows, RowOutcome};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::device_filter::{Charges, DeviceFilter};
 use super::rounds::{LaneKey, Lanes, Progress, RoundOutcome, Signal, Turn, during_turn};
+use crate::air::write::device_filter::{Charges, DeviceFilter};
 use crate::write::live::{Arrival, LiveTables, may_take_effect};
 use crate::write::writer::{TableWriter, check_table_name};
 
@@ -127,7 +127,7 @@ impl LineWriter {
     }
 
     /// Writes a request. It must have a `filter` exactly if its token belongs to sensors.
-    pub(super) async fn write_request(
+    pub(crate) async fn write_request(
         &self,
         request: LineRequest,
         arrival_ns: i64,
@@ -302,7 +302,7 @@ impl LineWriter {
     }
 
     /// Returns the time for a reading that arrives now without one.
-    pub(super) fn arrival_ns(&self) -> i64 {
+    pub(crate) fn arrival_ns(&self) -> i64 {
         let now_ns = i64::try_from(self.writer.node.membership.unix_time().as_nanos()).unwrap_or(i64::MAX);
         let mut last_ns = self.last_arrival_ns.lock();
         *last_ns = next_arrival_ns(*last_ns, now_ns);

@@ -21,6 +21,7 @@ use overlay_transport::services::{ReplicaStream, TableEdit, TableService, TableW
 use tokio::time::Instant;
 
 use super::proofs::{UploadProofs, check_download, required_proof};
+use crate::air::write::privacy::Purpose;
 use crate::write::adoption::{Target, check_not_configured, configuration_author, configured_table};
 use crate::write::fence::Fence;
 use crate::write::maintenance::history::{is_removal_for_space, wait_until_deleted};
@@ -28,7 +29,6 @@ use crate::write::maintenance::reconciler::Reconciler;
 use crate::write::permissions::{check_undo, may_caretaker_create};
 use crate::write::plan::upsert::Keys;
 use crate::write::plan::{expiry, merge, sides, undo, upsert};
-use crate::write::privacy::Purpose;
 use crate::write::transaction::{Change, Committed, Plan, Transaction, count_placed_replicas, outcome_of};
 use crate::write::workspace::Workspace;
 use crate::write::writer::{TableWriter, WRITE_OPERATION};

@@ -16,9 +16,9 @@ use overlay_membership::Membership;
 use overlay_runtime::periodic;
 use tokio::time::Instant;
 
+use crate::air::write::privacy::Purpose;
 use crate::write::adoption::Target;
 use crate::write::plan::rewriter::{Rewriter, count_rows, ids};
-use crate::write::privacy::Purpose;
 use crate::write::queues::changed_meanwhile;
 use crate::write::transaction::{Change, Plan, Transaction};
 use crate::write::workspace::Workspace;

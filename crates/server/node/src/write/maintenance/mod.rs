@@ -5,10 +5,9 @@
 //!   `history_checkpoints`.
 //! - `retention` drops the rows that have expired.
 //! - `reconciler` ends the conflicts that need no decision.
-//! - `lost_partitions` replaces damaged partitions by gaps, and `earlier_statuses` keeps such a loss from publishing a site.
+//! - `lost_partitions` replaces damaged partitions by gaps.
 
 pub(crate) mod compaction;
-pub(crate) mod earlier_statuses;
 pub(crate) mod history;
 mod history_checkpoints;
 mod history_clock;

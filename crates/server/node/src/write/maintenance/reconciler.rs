@@ -13,9 +13,9 @@ use overlay_core::api::reason::Reason;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use crate::air::write::privacy::Purpose;
 use crate::write::adoption::Target;
 use crate::write::plan::sides::plan_resolution;
-use crate::write::privacy::Purpose;
 use crate::write::transaction::{Change, Plan, Transaction};
 use crate::write::writer::TableWriter;
 

@@ -18,8 +18,8 @@ use overlay_storage::merging::{Merge, SAME_KEY};
 use overlay_transport::principal::Principal;
 
 use super::rewriter::{Rewriter, count_rows, ids};
-use crate::write::privacy::{Purpose, Review};
-use crate::write::supporting::{add_rows, read_rows};
+use crate::air::write::privacy::{Purpose, Review};
+use crate::air::write::supporting::{add_rows, read_rows};
 use crate::write::transaction::{Plan, Transaction};
 
 const OTHER_TAGS: &str = "a row has the key and the time of one in the backup, but differs in a tag outside that key";

@@ -16,6 +16,7 @@ use overlay_storage::points::{self, Points};
 use tokio::time::Instant;
 
 use super::{Authorized, OPERATION, OpenLog, TableTask};
+use crate::air::write::privacy::statuses::{StatusColumns, Statuses, private_edits};
 use crate::replicas::logs::HORIZON_LEAD_S;
 use crate::write::fence::Fence;
 use crate::write::live::classify::{Access, Classifier, Decision, SERIES_MAX, upsert_fields};
@@ -29,7 +30,6 @@ use crate::write::live::tail::{Segment, sorted_rows};
 use crate::write::live::widening::widen_rows;
 use crate::write::live::{CELLS_MAX, cell_count, check_last_change, invalid_rows};
 use crate::write::maintenance::lost_partitions::replace_by_gaps;
-use crate::write::privacy::statuses::{StatusColumns, Statuses, private_edits};
 use crate::write::queues::{QueuedWrite, Request, RowWrite, changed_meanwhile};
 use crate::write::transaction::add_site_edits;
 use crate::write::writer::JobSize;
@@ -275,7 +275,7 @@ impl TableTask {
         must_move.then_some((log.entry.id, next_s))
     }
 
-    /// Stores an edit for each site that the written or overwritten readings call private; see [`crate::write::privacy`].
+    /// Stores an edit for each site that the written or overwritten readings call private; see [`crate::air::write::privacy`].
     async fn record_private_sites(&mut self, schema: &TableSchema, changes: &Changes) -> Result<(), Failure> {
         let Some(columns) = StatusColumns::of_readings(schema) else { return Ok(()) };
         let mut statuses = Statuses::default();

@@ -25,13 +25,13 @@ use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
+use crate::air::write::privacy::statuses::StatusRow;
 use crate::write::live::key_index::KeyIndex;
 use crate::write::live::lookup::PartitionLoader;
 use crate::write::live::tail::{Segment, Tails};
 use crate::write::live::widening::WiderColumns;
 use crate::write::live::{CHECK_INTERVAL, LiveTables, propagate_panic};
 use crate::write::maintenance::reconciler::Reconciler;
-use crate::write::privacy::statuses::StatusRow;
 use crate::write::queues::{Queue, QueuedWrite, Request, check_no_other_log};
 use crate::write::writer::TableWriter;
 

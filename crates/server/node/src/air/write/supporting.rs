@@ -14,8 +14,8 @@ use overlay_core::supporting::SupportingKind;
 use overlay_core::table::{ColumnDef, ColumnRole, SchemaError, TableDefinition};
 use overlay_storage::rows::concat_rows;
 
-use super::workspace::Workspace;
-use super::writer::{JobSize, TableWriter};
+use crate::write::workspace::Workspace;
+use crate::write::writer::{JobSize, TableWriter};
 
 /// Reads all rows of the supporting table `name`.
 ///

@@ -28,7 +28,7 @@ use overlay_storage::PartitionReplica;
 
 use self::statuses::{SiteId, StatusColumns, StatusRow, Statuses, private_edits};
 use super::supporting::read_rows;
-use super::writer::{JobSize, TableWriter};
+use crate::write::writer::{JobSize, TableWriter};
 
 /// The purpose of a change, which a comparison of catalogs does not reveal.
 #[derive(Clone, Copy, PartialEq, Eq)]

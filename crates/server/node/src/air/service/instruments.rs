@@ -20,11 +20,11 @@ use overlay_transport::devices::{InstrumentStatus, KeyAssignment};
 use overlay_transport::principal::Principal;
 use overlay_transport::services::{ClientService, TableEdit, TableService};
 
-use super::invalid;
+use crate::air::write::device_records::device_id;
+use crate::air::write::instruments::{Findings, InstrumentCache, StoredInstruments};
+use crate::air::write::networks::add_table;
+use crate::services::objects::checks::invalid;
 use crate::write::check_table_name;
-use crate::write::device_records::device_id;
-use crate::write::entry::instruments::{Findings, InstrumentCache, StoredInstruments};
-use crate::write::entry::networks::add_table;
 use crate::write::entry::objects::update_object;
 use crate::write::writer::TableWriter;
 

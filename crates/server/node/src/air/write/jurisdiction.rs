@@ -21,7 +21,7 @@ use overlay_core::network::Network;
 use overlay_core::{PartitionId, readings};
 
 use super::privacy::Purpose;
-use super::writer::{JobSize, TableWriter};
+use crate::write::writer::{JobSize, TableWriter};
 
 /// The jurisdiction that the network of a table gets from a change. `None` ends an earlier implication.
 pub struct Implication(Option<Jurisdiction>);

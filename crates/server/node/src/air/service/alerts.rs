@@ -36,10 +36,11 @@ use tokio::sync::Notify;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep};
 
-use super::{invalid, webhook};
+use super::webhook;
 use crate::notify::channels::masked;
 use crate::notify::notifier::Notifier;
 use crate::query::service::ALERTS_CLIENT;
+use crate::services::objects::checks::invalid;
 use crate::write::entry::objects::update_object;
 use crate::write::writer::TableWriter;
 
@@ -60,7 +61,7 @@ const REUSE_TIME_MAX: Duration = Duration::from_secs(3600);
 pub struct Alerts {
     writer: Arc<TableWriter>,
     pub(super) queries: Arc<dyn ClientService>,
-    pub(super) notifier: Arc<Notifier>,
+    pub(crate) notifier: Arc<Notifier>,
     /// The URL of the console, unless this node knows none.
     web_root: Option<String>,
     /// The alerts that this node runs, by name.
@@ -148,7 +149,7 @@ impl Alerts {
 
     /// Describes an alert. It is `ok` only after a recent evaluation of complete data. `stale` is the reason why this
     /// node may not be the current Leader.
-    pub(super) fn status(&self, alert: Alert, stale: Option<&Failure>) -> AlertStatus {
+    pub(crate) fn status(&self, alert: Alert, stale: Option<&Failure>) -> AlertStatus {
         let Alert { rule, instances, outbox, dropped } = self.newest(alert);
         let running = self.find_running(&rule);
         let sightings = running.as_ref().map(|running| running.sightings.lock().clone()).unwrap_or_default();

@@ -25,7 +25,7 @@ use overlay_transport::objects::ObjectRequest;
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 
-use super::importer::leader_client;
+use crate::write::entry::importer::leader_client;
 
 /// How long a response waits for the report that its write has caused. Devices give up after about 5 s.
 const REPORT_WAIT: Duration = Duration::from_secs(2);

@@ -19,9 +19,9 @@ use overlay_transport::principal::Principal;
 use overlay_transport::services::RejectedRows;
 use parking_lot::Mutex;
 
+use super::device_records::{Account, DeviceRecords, device_id};
 use super::device_rows::{self, Charged, Dating};
 use super::senders::Senders;
-use crate::write::device_records::{Account, DeviceRecords, device_id};
 use crate::write::live::screening::remove_rejected;
 
 /// One request of a device, on its way to its tables.

@@ -27,12 +27,12 @@ use overlay_transport::principal::Principal;
 use overlay_transport::refusals::{Refusals, Sender, WriteDetails};
 use overlay_transport::services::ClientService;
 
-use super::invalid;
-use crate::feeds::airnow::{Hour, KnownHours, UNPUBLISHED_HOURS};
-use crate::feeds::download::{Downloader, Request};
-use crate::feeds::{FAILURES_MAX, FeedError, openaq, sensor_community};
-use crate::services::operations::{Leader, NodeCluster};
-use crate::write::entry::companion::Companion;
+use super::feeds::airnow::{Hour, KnownHours, UNPUBLISHED_HOURS};
+use super::feeds::download::{Downloader, Request};
+use super::feeds::{FAILURES_MAX, FeedError, openaq, sensor_community};
+use super::operations::{Leader, NodeCluster};
+use crate::air::write::companion::Companion;
+use crate::services::objects::checks::invalid;
 use crate::write::writer::TableWriter;
 
 /// The hours before the last success that are read again. AirNow last writes a file 48.6 hours after its hour.
@@ -54,7 +54,7 @@ pub struct FeedWriter {
 
 impl FeedWriter {
     /// Fails if the name of the table or of the preset is invalid, or if repeating the import would duplicate rows.
-    pub(super) fn check(&self, feed: &Feed, table: &str) -> Result<(), Failure> {
+    pub(crate) fn check(&self, feed: &Feed, table: &str) -> Result<(), Failure> {
         self.writer.check_name(table)?;
         let Feed::File { preset } = feed else { return Ok(()) };
         let mut upload = Upload::new(table.to_owned());
@@ -70,7 +70,7 @@ impl FeedWriter {
     }
 
     /// Returns the principal as which a device writes.
-    pub(super) fn device_principal(&self, name: &str) -> Result<Principal, Failure> {
+    pub(crate) fn device_principal(&self, name: &str) -> Result<Principal, Failure> {
         match self.valid_tokens().into_iter().find(|token| token.name == name && token.device.is_some()) {
             Some(token) => Ok(Principal::Token(token)),
             None => Err(invalid(format!("no device is named {name:.64}; see `overlay device add --help`"))),
@@ -78,7 +78,7 @@ impl FeedWriter {
     }
 
     /// Stores the content of a URL as a message of a device.
-    pub(super) async fn poll(&self, downloader: &Downloader, device: &str) -> Result<String, FeedError> {
+    pub(crate) async fn poll(&self, downloader: &Downloader, device: &str) -> Result<String, FeedError> {
         let caller = self.device_principal(device)?;
         let body = downloader.content(&Request::default()).await?;
         let messages = [DeviceMessage { topic: String::new(), body, received_ns: None, is_replayed: false }];
@@ -112,7 +112,7 @@ impl FeedWriter {
 }
 
 /// One run of an import.
-pub(super) struct Run<'a> {
+pub(crate) struct Run<'a> {
     pub feeds: &'a FeedWriter,
     pub client: Client,
     pub downloader: Downloader,

@@ -8,7 +8,7 @@ use overlay_cluster::tables::{TableCatalog, TableEntry};
 use overlay_core::api::failure::Failure;
 use overlay_membership::Membership;
 
-use crate::write::privacy::statuses::{StatusColumns, Statuses, private_edits};
+use super::privacy::statuses::{StatusColumns, Statuses, private_edits};
 use crate::write::transaction::add_site_edits;
 use crate::write::writer::{JobSize, TableWriter};
 

@@ -27,12 +27,12 @@ use url::Url;
 
 use super::device_settings::{endpoints, public_name_note, settings};
 use super::instruments::TableInstruments;
-use super::{TEXT_BYTES_MAX, check_length, invalid, require};
+use super::operations::{Leader, NodeCluster};
+use crate::air::write::device_records::device_id;
+use crate::air::write::instruments::InstrumentCache;
 use crate::members::token_requests;
-use crate::services::operations::{Leader, NodeCluster};
+use crate::services::objects::checks::{TEXT_BYTES_MAX, check_length, invalid, require};
 use crate::write::check_table_name;
-use crate::write::device_records::device_id;
-use crate::write::entry::instruments::InstrumentCache;
 use crate::write::entry::objects::update_object;
 use crate::write::permissions::check_token;
 use crate::write::writer::TableWriter;

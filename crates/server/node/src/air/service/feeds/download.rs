@@ -1,6 +1,5 @@
 //! Downloads small files over HTTP, with retries. No error contains the URL or the key.
 
-use std::error::Error;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -8,13 +7,13 @@ use chrono::DateTime;
 use overlay_cluster::jobs::Endpoint;
 use overlay_host::os;
 use reqwest::header::{ETAG, HeaderMap, HeaderName, HeaderValue, IF_NONE_MATCH};
-use reqwest::redirect::Policy;
-use reqwest::{Client, ClientBuilder, StatusCode};
+use reqwest::{Client, StatusCode};
 use serde::de::DeserializeOwned;
 use tokio::time::sleep;
 use url::Url;
 
 use super::FeedError;
+use crate::http_client::{client_builder, describe};
 
 const ATTEMPTS_MAX: u32 = 5;
 /// The pause after the first failed attempt. It doubles after each.
@@ -194,19 +193,6 @@ impl Request<'_> {
     fn name(&self) -> String {
         String::from(if self.path.is_empty() { "the file" } else { self.path })
     }
-}
-
-/// Configures a client for a URL that an administrator has given. It follows no redirect, which could pass a key to
-/// another host, or turn a POST into a GET that succeeds without the body.
-pub(crate) fn client_builder(timeout: Duration) -> ClientBuilder {
-    Client::builder().timeout(timeout).redirect(Policy::none()).user_agent("overlay")
-}
-
-/// Returns the innermost cause, such as `Connection refused`.
-pub(crate) fn describe(error: reqwest::Error) -> String {
-    let error = error.without_url();
-    let causes = std::iter::successors(Some(&error as &dyn Error), |error| (*error).source());
-    causes.last().map(ToString::to_string).unwrap_or_default()
 }
 
 /// Removes the key and the parts of the URL from a message, which may quote some of a response that repeats them.

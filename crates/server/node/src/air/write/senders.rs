@@ -12,9 +12,9 @@ use overlay_devices::registry::InstrumentId;
 use overlay_devices::{Mapping, Message, MessageError, SITE_BYTES_MAX};
 use overlay_transport::principal::Principal;
 
+use super::device_records::{DeviceRecords, device_id};
 use super::device_rows::rows_by_site;
 use super::instruments::{InstrumentCache, UNSTORED_MAX};
-use crate::write::device_records::{DeviceRecords, device_id};
 
 /// The instruments of one request.
 pub struct Senders {

@@ -18,9 +18,10 @@ use overlay_transport::services::TableEdit;
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::{ObjectManager, check_length, invalid, require};
+use super::manager::AirManager;
+use crate::air::write::networks::Addition;
+use crate::services::objects::checks::{check_length, invalid, require};
 use crate::write::entry::importer::leader_client;
-use crate::write::entry::networks::Addition;
 use crate::write::entry::objects::update_object;
 
 /// The client under which the queries are logged.
@@ -33,9 +34,9 @@ struct Counts {
     general: u64,
 }
 
-impl ObjectManager {
+impl AirManager {
     /// Adds a table to a network, unless it has been added.
-    pub(super) async fn add_to_network(
+    pub async fn add_to_network(
         &self,
         network: &str,
         table: &str,
@@ -53,7 +54,7 @@ impl ObjectManager {
     }
 
     /// Removes an added table from a network.
-    pub(super) async fn remove_from_network(
+    pub async fn remove_from_network(
         &self,
         network: &str,
         table: &str,
@@ -72,7 +73,7 @@ impl ObjectManager {
     }
 
     /// Changes the jurisdiction or the own limits of a network.
-    pub(super) async fn set_rules(
+    pub async fn set_rules(
         &self,
         table: &str,
         rules: &RulesChange,

@@ -16,11 +16,11 @@ use overlay_transport::principal::Principal;
 use overlay_transport::refusals::WriteDetails;
 
 use super::device_filter::DeviceFilter;
+use super::device_records::DeviceRecords;
 use super::device_rows::Dating;
 use super::instruments::InstrumentCache;
-use super::lines::LineWriter;
 use super::senders::Senders;
-use crate::write::device_records::DeviceRecords;
+use crate::write::entry::lines::LineWriter;
 
 /// The length of the start of a refused message that is passed on to the record of refusals.
 const EXCERPT_BYTES_MAX: usize = 512;

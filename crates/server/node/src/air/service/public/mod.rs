@@ -39,8 +39,8 @@ use tokio::time::Instant;
 use self::hours::Hours;
 use self::sites::SiteList;
 use self::slot::{LIFETIME_FACTOR, Slot, Version, unavailable};
-use crate::write::device_records::DeviceRecords;
-use crate::write::privacy::statuses::StatusColumns;
+use crate::air::write::device_records::DeviceRecords;
+use crate::air::write::privacy::statuses::StatusColumns;
 
 /// The maximum number of sites on a page. With more, the page says that it is incomplete.
 const SITES_MAX: usize = 10_000;

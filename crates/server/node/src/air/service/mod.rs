@@ -1,0 +1,23 @@
+//! Serves the requests of the application, and runs its tasks on the Leader.
+//!
+//! - `manager` changes alerts and public pages, and `networks` the tables and rules of networks.
+//! - `alerts` evaluates alerts, and `webhook` composes their messages.
+//! - `public` computes and caches the data of public pages, on every node.
+//! - `devices` adds, lists and removes devices, and `device_settings` finds their addresses.
+//! - `instruments` stores, lists and assigns the keys of devices.
+//! - `subscriptions` subscribes to MQTT brokers.
+//! - [`feeds`] downloads the readings of publishers, and `feed_writer` writes them for scheduled jobs.
+//! - `operations` flags, edits sites, calibrates and reports, for the console.
+
+pub(crate) mod alerts;
+mod device_settings;
+pub(crate) mod devices;
+pub(crate) mod feed_writer;
+pub mod feeds;
+mod instruments;
+pub(crate) mod manager;
+mod networks;
+pub(crate) mod operations;
+pub(crate) mod public;
+pub(crate) mod subscriptions;
+mod webhook;

@@ -1,0 +1,29 @@
+//! Adds the rules of sensor networks to writes.
+//!
+//! [`crate::write`] calls these:
+//!
+//! - `device_records` holds the clocks and the budgets of devices.
+//! - `supporting` adds rows to the tables of a network, and `privacy` finds those that keep its sites private.
+//! - `jurisdiction` records the rules that its files imply.
+//! - [`companion`] finds the table of a network that takes imported files.
+//! - `device_filter` applies the clocks and the budgets of devices to their rows, with the functions of `device_rows`.
+//! - `instruments` keeps the bindings of the devices' keys, and `senders` collects the changes that a request makes to them.
+//!
+//! These call it:
+//!
+//! - `devices` converts the messages of devices to line protocol.
+//! - `networks` adds tables to networks.
+//! - `earlier_statuses` keeps the loss of an old partition from publishing a site.
+
+pub mod companion;
+pub(crate) mod device_filter;
+pub(crate) mod device_records;
+pub(crate) mod device_rows;
+pub(crate) mod devices;
+pub(crate) mod earlier_statuses;
+pub(crate) mod instruments;
+pub(crate) mod jurisdiction;
+pub(crate) mod networks;
+pub(crate) mod privacy;
+mod senders;
+pub(crate) mod supporting;
