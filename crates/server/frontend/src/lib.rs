@@ -2,14 +2,14 @@
 //!
 //! Each frontend translates its protocol into [`ClientService`] calls and never bypasses that service, so admission,
 //! fairness, coverage and deadlines apply as for any other client. Rows are written through
-//! [`upload::ImportService`], [`lines::LineService`] and [`devices::DeviceService`], and an operator's commands go to
+//! [`upload::ImportService`], [`lines::LineService`] and [`air::devices::DeviceService`], and an operator's commands go to
 //! [`operator::OperatorService`]. The tickets that the Leader has issued are read through
 //! [`direct_read::DirectReadService`].
 //!
 //! - [`http`] serves curl, pandas, browsers, Prometheus and the clients of InfluxDB.
 //! - [`flight_sql`] serves ADBC, JDBC and the Python package.
 //! - [`postgres`] serves psql, Grafana, R and PostgreSQL drivers.
-//! - [`mqtt`] takes readings from publishers and brokers.
+//! - [`air`] has MQTT and the HTTP routes of the air-quality application.
 //! - `result_rows` reads result rows for the first three, and [`json_rows`] for alerts and public pages.
 
 #![cfg_attr(test, allow(clippy::disallowed_methods))]
@@ -22,14 +22,12 @@ use overlay_core::api::failure::Failure;
 use overlay_core::api::request::QuerySpec;
 use overlay_transport::services::ClientService;
 
-pub mod devices;
+pub mod air;
 pub mod direct_read;
 pub mod flight_sql;
 pub mod http;
 pub mod json_rows;
 pub mod lines;
-pub mod mqtt;
-pub mod networks;
 pub mod objects;
 pub mod operator;
 pub mod postgres;
@@ -40,7 +38,7 @@ type Service = Arc<dyn ClientService>;
 type DirectReads = Arc<dyn direct_read::DirectReadService>;
 type Operator = Arc<dyn operator::OperatorService>;
 pub type Imports = Arc<dyn upload::ImportService>;
-pub type Devices = Arc<dyn devices::DeviceService>;
+pub type Devices = Arc<dyn air::devices::DeviceService>;
 pub type Lines = Arc<dyn lines::LineService>;
 /// The URL path and the gzip-compressed content of each file of the web console.
 pub type ConsoleFiles = &'static [(&'static str, &'static [u8])];
@@ -49,8 +47,8 @@ pub type ConsoleFiles = &'static [(&'static str, &'static [u8])];
 pub struct HttpServices {
     pub operator: Operator,
     pub objects: Arc<dyn objects::ObjectForwarder>,
-    pub public: Arc<dyn objects::PublicPages>,
-    pub networks: Arc<dyn networks::NetworkService>,
+    pub public: Arc<dyn air::public::PublicPages>,
+    pub networks: Arc<dyn air::networks::NetworkService>,
     pub console: ConsoleFiles,
 }
 
@@ -61,7 +59,7 @@ pub fn http_routes(clients: &Service, imports: &Imports, others: HttpServices, u
 
 /// Returns the HTTP routes for the clients of InfluxDB, and for devices that post JSON or forms.
 pub fn device_routes(lines: Lines, devices: Devices) -> Router {
-    http::line_protocol::routes(lines).merge(http::devices::routes(devices))
+    http::line_protocol::routes(lines).merge(air::http::devices::routes(devices))
 }
 
 /// Returns the Flight SQL routes.

@@ -38,7 +38,7 @@ const READS_MAX: usize = 8;
 
 /// The origin of the tiles of a page that has its own street map, on that page's response.
 #[derive(Clone)]
-pub(super) struct TileOrigin(pub String);
+pub(crate) struct TileOrigin(pub String);
 
 struct Basemap {
     config: Option<MapConfig>,

@@ -33,11 +33,11 @@ const EVENT_INTERVAL: Duration = Duration::from_millis(500);
 const LOAD_RATE_MAX: f64 = 500.0;
 const LOAD_SECONDS_MAX: u64 = 300;
 
-pub(super) type Frontend = State<Arc<HttpFrontend>>;
-pub(super) type Outcome = Result<Response, HttpError>;
+pub(crate) type Frontend = State<Arc<HttpFrontend>>;
+pub(crate) type Outcome = Result<Response, HttpError>;
 
 /// A failure as the response of a handler.
-pub(super) struct HttpError(Failure);
+pub(crate) struct HttpError(Failure);
 
 impl From<Failure> for HttpError {
     fn from(failure: Failure) -> HttpError {
@@ -180,10 +180,10 @@ fn parse_rates(text: &str) -> Result<Vec<(Team, f64)>, Failure> {
 }
 
 /// The parameters of a request that have not been used yet.
-pub(super) struct QueryString(BTreeMap<String, String>);
+pub(crate) struct QueryString(BTreeMap<String, String>);
 
 impl QueryString {
-    pub(super) fn parse(uri: &Uri) -> Result<QueryString, Failure> {
+    pub(crate) fn parse(uri: &Uri) -> Result<QueryString, Failure> {
         let mut parameters = BTreeMap::new();
         for pair in uri.query().unwrap_or_default().split('&').filter(|pair| !pair.is_empty()) {
             let (name, value) = decode_pair(pair)?;
@@ -195,19 +195,19 @@ impl QueryString {
         Ok(QueryString(parameters))
     }
 
-    pub(super) fn take(&mut self, name: &str) -> Result<String, Failure> {
+    pub(crate) fn take(&mut self, name: &str) -> Result<String, Failure> {
         self.0
             .remove(name)
             .ok_or_else(|| Failure::new(Reason::InvalidQuery, format!("the parameter {name} is missing")))
     }
 
     /// Returns the remaining parameters as an object of strings.
-    pub(super) fn into_json(self) -> serde_json::Value {
+    pub(crate) fn into_json(self) -> serde_json::Value {
         json!(self.0)
     }
 
     /// Fails if a parameter was not used.
-    pub(super) fn finish(mut self) -> Result<(), Failure> {
+    pub(crate) fn finish(mut self) -> Result<(), Failure> {
         self.0.pop_first().map_or(Ok(()), |(name, value)| Err(invalid_option(&name, &value, &"unexpected parameter")))
     }
 }

@@ -48,7 +48,7 @@ fn file(files: ConsoleFiles, request: &Request) -> Response {
 }
 
 /// Responds with the public page. Its title is in the markup, because previews of links do not run scripts.
-pub(super) fn public_page(files: ConsoleFiles, title: &str) -> Response {
+pub(crate) fn public_page(files: ConsoleFiles, title: &str) -> Response {
     let Some(&(_, gzip)) = files.iter().find(|(name, _)| *name == "/public") else {
         return StatusCode::NOT_FOUND.into_response();
     };

@@ -178,7 +178,7 @@ fn partial_write_response(rejected: &RejectedLines) -> Response {
 }
 
 /// Builds the response for a failure: 4xx if the request must be changed, and otherwise 503 with `Retry-After`.
-pub(super) fn error_response(failure: &Failure) -> Response {
+pub(crate) fn error_response(failure: &Failure) -> Response {
     use FailureKind::{FailedPrecondition, InvalidArgument, PermissionDenied, Unauthenticated};
     let is_permanent =
         matches!(failure.kind, InvalidArgument | Unauthenticated | PermissionDenied | FailedPrecondition);

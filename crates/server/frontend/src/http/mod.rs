@@ -7,37 +7,30 @@
 //! - `parameters` parses query requests.
 //! - `encoded_result` encodes response bodies with `formats`, `arrow_body` and `compression`.
 //! - `byte_ranges` and `retained_results` serve HEAD and Range requests.
-//! - `objects` serves alerts and public pages.
 //! - `tables` lists tables and serves uploads, and `history` lists and reverts their changes.
-//! - `setup` declares and publishes them, and `networks` serves their flags, sites and calibrations.
-//! - `line_protocol` serves the clients of InfluxDB, and `devices` those that send JSON or forms.
+//! - `line_protocol` serves the clients of InfluxDB.
 //! - `people` serves invitations.
-//! - `request_repair` corrects the paths that devices send.
 //! - [`basemap`] serves the background of maps.
 //! - `health` checks that data is available and can be stored, and `notifications` serves problems and their messages.
 //! - `console` serves the files of the web console, and `cluster` the routes that observe and operate the cluster.
+//! - [`crate::air`] has the routes of alerts, public pages, networks and devices.
 
 mod arrow_body;
 mod backups;
 pub mod basemap;
 mod byte_ranges;
-mod cluster;
-mod compression;
-mod console;
-pub(crate) mod devices;
+pub(crate) mod cluster;
+pub(crate) mod compression;
+pub(crate) mod console;
 mod encoded_result;
 mod formats;
 mod health;
 mod history;
 pub(crate) mod line_protocol;
-mod networks;
 mod notifications;
-mod objects;
-mod parameters;
+pub(crate) mod parameters;
 mod people;
-pub(crate) mod request_repair;
 mod retained_results;
-mod setup;
 mod tables;
 
 use std::sync::Arc;
@@ -68,10 +61,12 @@ use overlay_transport::statement_outcome::StatementOutcome;
 use serde_json::json;
 use tokio::sync::Semaphore;
 
-use super::networks::NetworkService;
-use super::objects::{ObjectForwarder, PublicPages};
 use super::result_rows::{ResultRowReader, prefetch_one};
 use super::{ConsoleFiles, HttpServices, Imports, Operator, Service, with_idempotency_key};
+use crate::air::http::{devices, networks, objects, setup};
+use crate::air::networks::NetworkService;
+use crate::air::public::PublicPages;
+use crate::objects::ObjectForwarder;
 use byte_ranges::{ByteSelection, RangeReaders, ReaderKey, has_if_match, range_failure};
 use compression::BodyCoding;
 use encoded_result::EncodedResult;
@@ -96,14 +91,14 @@ const CONCURRENT_RANGE_QUERIES_MAX: usize = 2;
 const READ_AHEAD_RESULTS_MAX: usize = 4;
 
 /// The state shared by all requests.
-struct HttpFrontend {
+pub(crate) struct HttpFrontend {
     service: Service,
-    imports: Imports,
+    pub(crate) imports: Imports,
     operator: Operator,
-    objects: Arc<dyn ObjectForwarder>,
-    public: Arc<dyn PublicPages>,
-    networks: Arc<dyn NetworkService>,
-    console: ConsoleFiles,
+    pub(crate) objects: Arc<dyn ObjectForwarder>,
+    pub(crate) public: Arc<dyn PublicPages>,
+    pub(crate) networks: Arc<dyn NetworkService>,
+    pub(crate) console: ConsoleFiles,
     uses_tls: bool,
     event_streams: Arc<Semaphore>,
     retained: RetainedResults,
@@ -187,7 +182,7 @@ fn handlers() -> impl Iterator<Item = (String, MethodRouter<Arc<HttpFrontend>>)>
         .chain(extension_routes)
 }
 
-async fn with_security_headers(mut response: Response) -> Response {
+pub(crate) async fn with_security_headers(mut response: Response) -> Response {
     let embeddable = response.extensions().get().and_then(|objects::FrameAncestors(sources)| {
         HeaderValue::try_from(CONTENT_SECURITY_POLICY.replace("'none'", sources)).ok()
     });
@@ -200,7 +195,7 @@ async fn with_security_headers(mut response: Response) -> Response {
 }
 
 /// Returns the `{name}` of a route.
-fn last_segment(uri: &Uri) -> &str {
+pub(crate) fn last_segment(uri: &Uri) -> &str {
     uri.path().rsplit('/').next().unwrap_or_default()
 }
 
@@ -222,7 +217,7 @@ async fn metrics(State(frontend): State<Arc<HttpFrontend>>, headers: HeaderMap) 
     ([(header::CONTENT_TYPE, format.media_type())], text).into_response()
 }
 
-fn json_response(value: &impl serde::Serialize) -> Response {
+pub(crate) fn json_response(value: &impl serde::Serialize) -> Response {
     match serde_json::to_vec(value) {
         Ok(text) => ([(header::CONTENT_TYPE, "application/json")], text).into_response(),
         Err(error) => error_response(&Failure::new(Reason::Encoding, error.to_string())),
@@ -445,11 +440,11 @@ impl HttpFrontend {
 }
 
 /// Reads the request body, which is a statement or a form.
-async fn read_body(body: Body) -> Result<Vec<u8>, Failure> {
+pub(crate) async fn read_body(body: Body) -> Result<Vec<u8>, Failure> {
     read_body_up_to(&mut body.into_data_stream(), REQUEST_BYTES_MAX).await
 }
 
-async fn read_body_up_to(fragments: &mut BodyDataStream, bytes_max: usize) -> Result<Vec<u8>, Failure> {
+pub(crate) async fn read_body_up_to(fragments: &mut BodyDataStream, bytes_max: usize) -> Result<Vec<u8>, Failure> {
     let mut bytes = Vec::new();
     while let Some(fragment) = fragments.next().await {
         let fragment = fragment.map_err(|error| body_failure(&error))?;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use axum::Router;
 use futures::FutureExt;
-use overlay_frontend::mqtt::{Intake, listener};
+use overlay_frontend::air::mqtt::{Intake, listener};
 use overlay_host::os;
 use overlay_membership::known_hosts::KnownHosts;
 use overlay_membership::token_authority::LeaderAuthority;

@@ -19,7 +19,7 @@ use overlay_core::api::failure::Failure;
 use overlay_core::plural::plural;
 use overlay_core::readings;
 use overlay_core::row_counts::RowCounts;
-use overlay_frontend::devices::DeviceMessage;
+use overlay_frontend::air::devices::DeviceMessage;
 use overlay_frontend::upload::{ImportOutcome, Upload};
 use overlay_frontend::{Devices, Imports};
 use overlay_import::PresetChoice;

@@ -24,7 +24,7 @@ use overlay_core::jurisdiction::Jurisdiction;
 use overlay_core::network::Network;
 use overlay_core::pinned_table::PinnedTable;
 use overlay_core::time_zone::TimeZone;
-use overlay_frontend::networks::{Call, NetworkService, Operation};
+use overlay_frontend::air::networks::{Call, NetworkService, Operation};
 use overlay_frontend::upload::UPLOAD_BYTES_MAX;
 use overlay_frontend::{ConsoleFiles, json_rows};
 use overlay_transport::cluster_key::ClusterKey;

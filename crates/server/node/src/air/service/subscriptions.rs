@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use overlay_cluster::devices::Subscription;
-use overlay_frontend::mqtt::{Intake, subscriber};
+use overlay_frontend::air::mqtt::{Intake, subscriber};
 use overlay_membership::Membership;
 use overlay_runtime::periodic;
 use tokio::task::{AbortHandle, JoinSet};

@@ -9,7 +9,7 @@ use overlay_columnar::line_protocol::{Precision, RejectedLines, Source};
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_devices::{Mapping, Message};
-use overlay_frontend::devices::{DeviceMessage, DeviceService};
+use overlay_frontend::air::devices::{DeviceMessage, DeviceService};
 use overlay_frontend::lines::{LineRequest, LineService};
 use overlay_membership::context::NodeContext;
 use overlay_transport::principal::Principal;

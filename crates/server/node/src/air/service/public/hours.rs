@@ -11,7 +11,7 @@ use overlay_air_rules::public_air::Correction;
 use overlay_cluster::publications::Publication;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
-use overlay_frontend::objects::CachedBody;
+use overlay_frontend::air::public::CachedBody;
 use serde::Serialize;
 use serde_json::json;
 

@@ -9,7 +9,7 @@ use overlay_air_rules::public_air::{Correction, PublicAir};
 use overlay_air_rules::silence::AGENCY_STALE_HOURS;
 use overlay_air_rules::warning::AreaWarning;
 use overlay_cluster::publications::Publication;
-use overlay_frontend::objects::CachedBody;
+use overlay_frontend::air::public::CachedBody;
 use serde::Serialize;
 use serde_json::json;
 

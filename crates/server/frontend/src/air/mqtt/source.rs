@@ -13,7 +13,7 @@ use overlay_transport::refusals::{Refused, Sender, WriteDetails};
 use tokio::time::{Instant, sleep};
 
 use crate::Devices;
-use crate::devices::DeviceMessage;
+use crate::air::devices::DeviceMessage;
 
 /// How long a write is repeated after temporary failures. Most devices publish with QoS 0, and never repeat it.
 pub const RETRY_TIME: Duration = Duration::from_secs(30);

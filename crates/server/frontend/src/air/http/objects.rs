@@ -19,11 +19,11 @@ use overlay_transport::objects::ObjectRequest;
 use overlay_transport::principal::Principal;
 use serde_json::json;
 
-use super::basemap::TileOrigin;
-use super::cluster::{Frontend, Outcome};
-use super::compression::accepts_gzip;
-use super::{HttpFrontend, console, json_response, last_segment, read_body};
-use crate::objects::{CachedBody, Period, not_published};
+use crate::air::public::{CachedBody, Period, not_published};
+use crate::http::basemap::TileOrigin;
+use crate::http::cluster::{Frontend, Outcome};
+use crate::http::compression::accepts_gzip;
+use crate::http::{HttpFrontend, console, json_response, last_segment, read_body};
 
 /// The bytes that are decompressed at a time for a client that does not accept gzip.
 const PIECE_BYTES: u64 = 64 << 10;
@@ -32,9 +32,9 @@ type Decoder = GzDecoder<Cursor<Bytes>>;
 
 /// The sources of the directive `frame-ancestors`, on a response that other sites may embed.
 #[derive(Clone)]
-pub(super) struct FrameAncestors(pub String);
+pub(crate) struct FrameAncestors(pub String);
 
-pub(super) fn routes() -> [(&'static str, MethodRouter<Arc<HttpFrontend>>); 6] {
+pub(crate) fn routes() -> [(&'static str, MethodRouter<Arc<HttpFrontend>>); 6] {
     [
         ("/api/v1/alerts", get(list_alerts)),
         ("/api/v1/alerts/{name}", post(change_alert).delete(change_alert)),
@@ -60,7 +60,7 @@ async fn change_alert(State(frontend): Frontend, request: Request) -> Outcome {
     forward(&frontend, head, ObjectRequest::AddAlert { name, alert }).await
 }
 
-pub(super) async fn test_alert(State(frontend): Frontend, request: Request) -> Outcome {
+pub(crate) async fn test_alert(State(frontend): Frontend, request: Request) -> Outcome {
     let (head, _) = request.into_parts();
     let request = ObjectRequest::TestAlert { name: last_segment(&head.uri).to_owned() };
     let objects = frontend.objects.forward(request, head.extensions.get().cloned()).await?;

@@ -27,7 +27,7 @@ use super::backlog::Backlog;
 use super::link::{Link, length_bytes, malformed};
 use super::session::{self, Peer};
 use super::source::{Intake, Source};
-use crate::http::request_repair;
+use crate::air::http::request_repair;
 
 /// The protocol's name and level in CONNECT. The two versions differ in nothing else that matters here.
 const VERSION_3_1_1: &[u8] = b"\x00\x04MQTT\x04";

@@ -12,14 +12,14 @@ use overlay_transport::credential::Credential;
 use overlay_transport::objects::{ObjectRequest, RulesChange};
 use serde_json::{Map, Value, json};
 
-use super::basemap::TileOrigin;
-use super::cluster::{Frontend, Outcome, QueryString};
 use super::objects::FrameAncestors;
-use super::parameters::parse_value;
-use super::{HttpFrontend, console, json_response, last_segment, read_body};
+use crate::http::basemap::TileOrigin;
+use crate::http::cluster::{Frontend, Outcome, QueryString};
+use crate::http::parameters::parse_value;
+use crate::http::{HttpFrontend, console, json_response, last_segment, read_body};
 
 /// Declares a table as the names of its columns suggest, and responds with the equivalent command.
-pub(super) async fn declare(State(frontend): Frontend, request: Request) -> Outcome {
+pub(crate) async fn declare(State(frontend): Frontend, request: Request) -> Outcome {
     let (head, _) = request.into_parts();
     let mut query = QueryString::parse(&head.uri)?;
     let is_dry_run: bool = match query.take("dry_run") {
@@ -33,7 +33,7 @@ pub(super) async fn declare(State(frontend): Frontend, request: Request) -> Outc
 }
 
 /// Sets the jurisdiction or the own limits of a table's network.
-pub(super) async fn set_rules(State(frontend): Frontend, request: Request) -> Outcome {
+pub(crate) async fn set_rules(State(frontend): Frontend, request: Request) -> Outcome {
     let (head, body) = request.into_parts();
     let choice = serde_json::from_slice(&read_body(body).await?)
         .map_err(|error| Failure::new(Reason::InvalidQuery, format!("the body has no valid rules: {error}")))?;
@@ -44,7 +44,7 @@ pub(super) async fn set_rules(State(frontend): Frontend, request: Request) -> Ou
 }
 
 /// Publishes a table with the settings in the body, or stops that if the method is DELETE. Omitted settings are kept.
-pub(super) async fn publish(State(frontend): Frontend, request: Request) -> Outcome {
+pub(crate) async fn publish(State(frontend): Frontend, request: Request) -> Outcome {
     let (head, body) = request.into_parts();
     let table = last_segment(&head.uri).to_owned();
     let token = head.extensions.get::<Credential>().cloned();
@@ -58,7 +58,7 @@ pub(super) async fn publish(State(frontend): Frontend, request: Request) -> Outc
 }
 
 /// Responds with the settings of a table's page, which are the defaults unless it is published.
-pub(super) async fn settings(State(frontend): Frontend, request: Request) -> Outcome {
+pub(crate) async fn settings(State(frontend): Frontend, request: Request) -> Outcome {
     let (head, _) = request.into_parts();
     let table = last_segment(&head.uri);
     let published = publications(&frontend, &head).await?;
@@ -68,7 +68,7 @@ pub(super) async fn settings(State(frontend): Frontend, request: Request) -> Out
 }
 
 /// Responds with the data that a page would have with the settings in the body. It publishes nothing.
-pub(super) async fn preview(State(frontend): Frontend, request: Request) -> Outcome {
+pub(crate) async fn preview(State(frontend): Frontend, request: Request) -> Outcome {
     let (head, body) = request.into_parts();
     let sites = frontend.public.preview(draft(&frontend, &head, body).await?).await?;
     Ok(([(header::CONTENT_TYPE, "application/json")], sites.plain.unwrap_or_default()).into_response())
@@ -76,7 +76,7 @@ pub(super) async fn preview(State(frontend): Frontend, request: Request) -> Outc
 
 /// Responds with a public page without data. The console shows it in a frame, and gives it the data of a draft, whose
 /// street map may come from any server.
-pub(super) async fn preview_page(State(frontend): Frontend) -> Response {
+pub(crate) async fn preview_page(State(frontend): Frontend) -> Response {
     let mut response = console::public_page(frontend.console, "Preview");
     response.extensions_mut().insert(FrameAncestors("'self'".to_owned()));
     response.extensions_mut().insert(TileOrigin("*".to_owned()));

@@ -11,13 +11,13 @@ use overlay_core::api::reason::Reason;
 use overlay_core::time_zone::TimeZone;
 use overlay_transport::principal::Principal;
 
-use super::cluster::{Frontend, Outcome, QueryString};
-use super::parameters::parse_value;
-use super::{HttpFrontend, json_response, last_segment, read_body};
-use crate::networks::{Call, Operation};
+use crate::air::networks::{Call, Operation};
+use crate::http::cluster::{Frontend, Outcome, QueryString};
+use crate::http::parameters::parse_value;
+use crate::http::{HttpFrontend, json_response, last_segment, read_body};
 
 /// Returns the routes. Changes have paths of their own, because the access policy ignores the method.
-pub(super) fn routes() -> [(&'static str, MethodRouter<Arc<HttpFrontend>>); 13] {
+pub(crate) fn routes() -> [(&'static str, MethodRouter<Arc<HttpFrontend>>); 13] {
     [
         ("/api/v1/air-rules", get(rules)),
         ("/api/v1/parameters/{name}", route(MethodFilter::GET, Operation::ListParameters)),

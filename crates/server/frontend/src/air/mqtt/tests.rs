@@ -25,7 +25,7 @@ use tokio::time::{Instant, sleep};
 use super::link::PACKET_BYTES_MAX;
 use super::source::RETRY_TIME;
 use super::{Intake, listener};
-use crate::devices::{DeviceMessage, DeviceService};
+use crate::air::devices::{DeviceMessage, DeviceService};
 
 const SECRET: &str = "ovl_secret";
 const COMMIT_TIME: Duration = Duration::from_secs(1);

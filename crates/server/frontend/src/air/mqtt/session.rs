@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep_until};
 use super::backlog::Backlog;
 use super::link::Link;
 use super::source::Source;
-use crate::devices::DeviceMessage;
+use crate::air::devices::DeviceMessage;
 use crate::lines::next_arrival_ns;
 
 /// The size from which a batch takes no more messages.

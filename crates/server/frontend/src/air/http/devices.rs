@@ -22,13 +22,13 @@ use overlay_transport::objects::ObjectRequest;
 use overlay_transport::principal::Principal;
 use overlay_transport::refusals::{NoReadings, Refused, WriteDetails};
 
-use super::cluster::{Frontend, Outcome};
-use super::line_protocol::error_response;
-use super::{HttpFrontend, json_response, last_segment, read_body, read_body_up_to, with_security_headers};
 use crate::Devices;
-use crate::devices::DeviceMessage;
+use crate::air::devices::DeviceMessage;
+use crate::http::cluster::{Frontend, Outcome};
+use crate::http::line_protocol::error_response;
+use crate::http::{HttpFrontend, json_response, last_segment, read_body, read_body_up_to, with_security_headers};
 
-pub(super) const PATHS: [&str; 3] = [DEVICE_PATH, "/device/", "/device/{*rest}"];
+pub(crate) const PATHS: [&str; 3] = [DEVICE_PATH, "/device/", "/device/{*rest}"];
 /// The maximum size of a message. It is converted without switching threads.
 const MESSAGE_BYTES_MAX: usize = 256 << 10;
 
@@ -38,7 +38,7 @@ pub fn routes(devices: Devices) -> Router {
     router.layer(middleware::map_response(with_security_headers)).with_state(devices)
 }
 
-pub(super) fn management_routes() -> [(&'static str, MethodRouter<Arc<HttpFrontend>>); 2] {
+pub(crate) fn management_routes() -> [(&'static str, MethodRouter<Arc<HttpFrontend>>); 2] {
     [("/api/v1/devices", get(list)), ("/api/v1/devices/{name}", post(change).patch(assign).delete(change))]
 }
 
