@@ -95,10 +95,10 @@ fn run_command_line() -> ExitCode {
         Command::Status(status) => commands::status::run(common, &status),
         Command::Query(query) => commands::query::run_range(common, query),
         Command::Network(command) | Command::Table(TableCommand::Network(command)) => {
-            commands::run_network(common, command)
+            commands::air::run(common, command)
         }
         Command::Job(command) => commands::job::run(common, command),
-        Command::Alert(command) => commands::alert::run(common, command),
+        Command::Alert(command) => commands::air::alert::run(common, command),
         Command::Notify(command) => commands::notify::run(common, command),
         Command::Sql(sql) => commands::query::run_sql(common, sql),
         Command::Shell(shell) => commands::shell::run(common, &shell),

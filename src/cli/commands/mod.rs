@@ -3,7 +3,7 @@
 //! Doc comments on the clap types in this file are the `--help` text.
 
 mod acme;
-pub(crate) mod alert;
+pub(crate) mod air;
 pub(crate) mod backup;
 pub(crate) mod bench;
 pub(crate) mod check;
@@ -11,7 +11,6 @@ pub(crate) mod config_check;
 pub(crate) mod console;
 pub(crate) mod control;
 pub(crate) mod demo;
-pub(crate) mod device;
 pub(crate) mod doctor;
 pub(crate) mod faults;
 pub(crate) mod get;
@@ -30,7 +29,6 @@ pub(crate) mod node;
 pub(crate) mod notify;
 pub(crate) mod partitions;
 pub(crate) mod peers;
-pub(crate) mod publish;
 pub(crate) mod query;
 pub(crate) mod shell;
 pub(crate) mod status;
@@ -51,13 +49,13 @@ use overlay_core::api::failure::Failure;
 use overlay_host::shell::Shell;
 
 use super::arguments::{
-    DemoArgs, DoctorArgs, DownArgs, GetArgs, GlobalArgs, ImportArgs, ListArgs, ListFormat, LogsArgs, MetricsArgs,
-    NodeArgs, RangeArgs, SqlArgs, StatusArgs, TraceArgs, UpArgs, chunking_help, fairness_help, forwarding_help,
-    parse_delay, sql_help,
+    DemoArgs, DoctorArgs, DownArgs, GlobalArgs, ImportArgs, ListArgs, ListFormat, LogsArgs, MetricsArgs, NodeArgs,
+    RangeArgs, SqlArgs, StatusArgs, TraceArgs, UpArgs, chunking_help, fairness_help, forwarding_help, parse_delay,
+    sql_help,
 };
 use super::commands::bench::BenchArgs;
 use super::commands::system_test::TestArgs;
-use super::error::{CliError, Exit};
+use super::error::CliError;
 use super::target;
 
 const SQL_EXAMPLES: &str = r#"Examples:
@@ -65,48 +63,6 @@ const SQL_EXAMPLES: &str = r#"Examples:
   overlay sql "SELECT * FROM 'sensors.csv' LIMIT 5" --local
   overlay sql -f report.sql -o report.csv
   echo "SELECT 1" | overlay sql -"#;
-
-const FLAG_EXAMPLES: &str = "Examples:
-  overlay flag air --site s7 --from 2024-06-02 --to 2024-06-03 --reason 'stuck at 999'
-  overlay flag air                       # list the rules
-  overlay flag air --site s7 --remove";
-
-const SITE_EXAMPLES: &str = "Examples:
-  overlay site air                       # list the sites
-  overlay site air s7 --name Library --position 42.1,-122.7
-  overlay site air Library --status indoor
-  overlay site air s7 --name Freeway --position 42.3,-122.7 --from 2024-06-15";
-
-const NETWORK_EXAMPLES: &str = "Examples:
-  overlay network air --jurisdiction uk
-  overlay network air --add monitors
-  overlay network air --remove monitors
-  overlay network                        # list the networks";
-
-const PUBLISH_EXAMPLES: &str = "Examples:
-  overlay publish air --title 'Air in Springfield' --embed https://example.org
-  overlay publish air --street-map --text 'Run by the Springfield Library.'
-  overlay publish air --no-names         # omitted options keep their values
-  overlay publish                        # list the public pages
-  overlay publish air --remove";
-
-const CALIBRATE_EXAMPLES: &str = "Examples:
-  overlay calibrate air --site s7        # compare with the nearest monitor
-  overlay calibrate air --site s7 --reference airnow:060670010 --from 2024-06-01 --humidity --apply
-  overlay calibrate air --site s7 -o s7.html
-  overlay calibrate air --network --apply  # all sensors, daily
-  overlay calibrate air                  # list the calibrations";
-
-const REPORT_EXAMPLES: &str = "Examples:
-  overlay report air                     # the last past month
-  overlay report air --year              # limits, trends and sources
-  overlay report air --month 2026-12 -o report.html --title 'Air in Springfield'
-  overlay report air --near 38.57,-121.49 --within 25km
-  overlay report air --parameter PM10 --limit 'EU limit=50' --anonymous";
-
-const GET_EXAMPLES: &str = "Examples:
-  overlay get --key 840060670010 840410390060
-  overlay get --prefix 84006 -o california.parquet";
 
 /// A columnar analytics engine behind an overlay network, for air-quality sensors and any other table
 ///
@@ -226,7 +182,7 @@ pub enum Command {
     Table(TableCommand),
     /// Watch the data, and send a message when something is wrong
     #[command(subcommand)]
-    Alert(alert::AlertCommand),
+    Alert(air::alert::AlertCommand),
     /// Report a failed disk or backup by e-mail or to a webhook
     #[command(subcommand)]
     Notify(notify::NotifyCommand),
@@ -272,7 +228,7 @@ pub enum Command {
     #[command(subcommand)]
     Fault(FaultCommand),
     #[command(flatten)]
-    Network(NetworkCommand),
+    Network(air::NetworkCommand),
     // A command works with and without the name of its group. `cli::help` chooses the spelling that is shown.
     #[command(flatten)]
     UngroupedCluster(ClusterCommand),
@@ -282,52 +238,6 @@ pub enum Command {
     UngroupedGenerate(GenerateCommand),
     #[command(flatten)]
     UngroupedFault(FaultCommand),
-}
-
-#[derive(Debug, Subcommand)]
-pub enum NetworkCommand {
-    /// Connect a sensor, or list or remove devices
-    #[command(subcommand)]
-    Device(device::DeviceCommand),
-    /// Choose a country's rules, or combine tables in one map
-    ///
-    /// Combined tables share their sites, flags, calibrations and rules. Adding to a published table needs the role admin.
-    #[command(after_help = NETWORK_EXAMPLES)]
-    Network(table::network::NetworkArgs),
-    /// Exclude readings from the checked values, or list such rules
-    ///
-    /// A rule is a row of the table TABLE_flags. It changes no stored value, and also covers readings that arrive later.
-    #[command(after_help = FLAG_EXAMPLES)]
-    Flag(table::flag::FlagArgs),
-    /// Serve a public map of a table's current air quality
-    ///
-    /// Visitors need no token, and see only the pollutants of this table. It needs the role caretaker or admin.
-    #[command(after_help = PUBLISH_EXAMPLES)]
-    Publish(publish::PublishArgs),
-    /// List sites, or edit the name, position or status of one
-    ///
-    /// An edit is a row of the table TABLE_site_edits. It takes precedence over the readings and a declared table of sites.
-    #[command(after_help = SITE_EXAMPLES)]
-    Site(table::site::SiteArgs),
-    /// Compare a sensor with a reference monitor, and correct it
-    ///
-    /// Fits a line to the first part of the period, tests it on the rest, and prints EPA's metrics. A calibration is a
-    /// row of the table TABLE_calibrations, and changes no stored value.
-    ///
-    /// Exit codes: 0 success, 1 --apply was refused, 2 the data allow no fit.
-    #[command(after_help = CALIBRATE_EXAMPLES)]
-    Calibrate(Box<table::calibrate::CalibrateArgs>),
-    /// Write a month's or a year's air quality as a page
-    ///
-    /// The page is one HTML file with a summary, a calendar, the days above limits, a ranking, patterns, completeness and
-    /// the excluded readings. It uses checked values of outdoor sites, and shows no positions.
-    ///
-    /// With --year, it says whether a limit was broken, whether the air is getting better, and where pollution comes from.
-    #[command(after_help = REPORT_EXAMPLES)]
-    Report(table::report::ReportArgs),
-    /// Fetch observations by site id or prefix, or fetch all of them
-    #[command(after_help = GET_EXAMPLES)]
-    Get(GetArgs),
 }
 
 #[derive(Debug, Subcommand)]
@@ -544,9 +454,9 @@ pub enum TableCommand {
   overlay table declare air --site sensor --value pm25_a --value pm25_b --value humidity --correction epa
   overlay table declare air --site sensor --value '0.8 * raw + 1.5=PM2.5' --interval 2m
   overlay table declare long --site station --value value --parameter pollutant --unit unit --sites stations")]
-    Declare(Box<table::declare::DeclareArgs>),
+    Declare(Box<air::declare::DeclareArgs>),
     #[command(flatten)]
-    Network(NetworkCommand),
+    Network(air::NetworkCommand),
     /// Write a table as Parquet files, CSV or a Delta table
     Export {
         name: String,
@@ -638,22 +548,6 @@ pub enum ConfigCommand {
         #[arg(long)]
         rolling: bool,
     },
-}
-
-/// Runs a command on the sites and readings of a table.
-pub fn run_network(common: &GlobalArgs, command: NetworkCommand) -> Result<Exit, CliError> {
-    match command {
-        NetworkCommand::Device(command) => device::run(common, command),
-        NetworkCommand::Publish(args) => publish::run(common, args),
-        NetworkCommand::Get(args) => get::run(common, args),
-        NetworkCommand::Flag(args) => with_leader(common, async |client| table::flag::run(client, args).await),
-        NetworkCommand::Network(args) => with_leader(common, async |client| table::network::run(client, args).await),
-        NetworkCommand::Site(args) => with_leader(common, async |client| table::site::run(client, args).await),
-        NetworkCommand::Report(args) => with_leader(common, async |client| table::report::run(client, args).await),
-        NetworkCommand::Calibrate(args) => {
-            with_leader(common, async |client| table::calibrate::run(client, *args).await)
-        }
-    }
 }
 
 /// Makes a call with a client for the current Leader, and waits for the response.

@@ -9,7 +9,8 @@ use overlay_core::time_zone::TimeZone;
 
 use super::finding::Finding;
 use super::probe::PROBE_TIMEOUT;
-use crate::cli::commands::table::{PAUSE_CAUSE, site};
+use crate::cli::commands::air::site;
+use crate::cli::commands::table::PAUSE_CAUSE;
 use crate::cli::empty_result::{QueryExecutor, measures};
 
 /// How long to wait for the statements that read all tables of sites.

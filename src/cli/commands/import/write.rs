@@ -20,7 +20,7 @@ use overlay_transport::services::{TableWrite, WriteOutcome};
 
 use super::Import;
 use super::progress::ImportProgress;
-use crate::cli::commands::table::network::describe_jurisdiction;
+use crate::cli::commands::air::network::describe_jurisdiction;
 use crate::cli::commands::table::{adoption_note, to_cli_error};
 use crate::cli::error::{CliError, Exit};
 

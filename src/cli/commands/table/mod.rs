@@ -1,24 +1,12 @@
 //! `overlay table`: lists, edits and removes the tables of a running cluster.
 //!
-//! - [`declare`], [`flag`], [`calibrate`] and [`calibrate_network`] control the air-quality views.
 //! - [`describe`] prints catalog entries.
 //! - [`history`] lists, reverts and erases changes.
-//! - [`network`] combines tables.
-//! - [`report`] writes the pages of a month and of a calibration.
-//! - [`site`] lists and edits sites.
 //! - [`export`] downloads a table and writes it to files.
 
-pub(super) mod calibrate;
-mod calibrate_network;
-pub(super) mod declare;
 pub(super) mod describe;
 pub(super) mod export;
-pub(super) mod flag;
 mod history;
-pub(super) mod network;
-pub(super) mod report;
-mod session;
-pub(super) mod site;
 
 use std::collections::BTreeSet;
 
@@ -40,13 +28,14 @@ use overlay_output::footer::warn_if_stale;
 use overlay_output::table::format_count;
 
 use super::TableCommand;
+use super::air::{declare, network};
 use crate::cli::arguments::{GlobalArgs, ListFormat};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::target;
 
 /// Catalog entries with their table names. A table that was changed on both sides of a network split has one entry
 /// per side.
-type NamedEntries = Vec<(String, TableEntry)>;
+pub(crate) type NamedEntries = Vec<(String, TableEntry)>;
 
 /// Explains why the retention of a table is paused.
 pub(super) const PAUSE_CAUSE: &str = "the clock has advanced further than the elapsed time explains";
@@ -130,19 +119,19 @@ pub(super) fn to_cli_error(client: &Client) -> impl Fn(Failure) -> CliError + '_
     |failure| CliError::from_failure(&failure, client.address())
 }
 
-async fn fetch_entries(client: &Client) -> Result<NamedEntries, CliError> {
+pub(crate) async fn fetch_entries(client: &Client) -> Result<NamedEntries, CliError> {
     Ok(fetch_listing(client).await?.0)
 }
 
 /// Returns the entries of tables and networks, and the reason why they are possibly stale, which it also prints.
-async fn fetch_listing(client: &Client) -> Result<(NamedEntries, Option<String>), CliError> {
+pub(crate) async fn fetch_listing(client: &Client) -> Result<(NamedEntries, Option<String>), CliError> {
     let (mut entries, stale) = client.list_tables().await.map_err(to_cli_error(client))?;
     entries.retain(|(name, entry)| !is_object_name(name) || stored_network(name, entry).is_some());
     warn_if_stale(stale.as_deref());
     Ok((entries, stale))
 }
 
-async fn edit(client: &Client, name: &str, edit: TableEdit, outcome: &str) -> Result<Exit, CliError> {
+pub(crate) async fn edit(client: &Client, name: &str, edit: TableEdit, outcome: &str) -> Result<Exit, CliError> {
     let entries = client.list_for_write().await.map_err(to_cli_error(client))?;
     let change = new_change_id().map_err(to_cli_error(client))?;
     let nodes = client.edit_table(name, &edit, change).await.map_err(to_cli_error(client))?;
@@ -214,7 +203,7 @@ fn find_table(entries: &NamedEntries, name: &str) -> Result<TableEntry, CliError
     find_entry(entries, name)?.cloned().ok_or_else(|| not_found(entries, name))
 }
 
-fn find_schema<'a>(entries: &'a NamedEntries, name: &str) -> Result<&'a TableSchema, CliError> {
+pub(crate) fn find_schema<'a>(entries: &'a NamedEntries, name: &str) -> Result<&'a TableSchema, CliError> {
     let version = find_entry(entries, name)?.and_then(TableEntry::current);
     version.map(|version| &version.schema).ok_or_else(|| not_found(entries, name))
 }

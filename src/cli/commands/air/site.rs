@@ -11,8 +11,8 @@ use overlay_core::plural::plural;
 use overlay_core::time_zone::TimeZone;
 use overlay_output::{Column, tabulate};
 
-use super::fetch_entries;
 use super::session::{Session, number, text};
+use crate::cli::commands::table::fetch_entries;
 use crate::cli::error::{CliError, Exit};
 
 const COLUMNS: [Column<Site>; 7] = [

@@ -16,8 +16,8 @@ use overlay_core::jurisdiction::Jurisdiction;
 use overlay_core::plural::plural;
 use overlay_core::time_zone::TimeZone;
 
-use super::fetch_listing;
 use super::session::Session;
+use crate::cli::commands::table::fetch_listing;
 use crate::cli::error::{CliError, Exit};
 use crate::cli::page::{parse_html_path, write};
 

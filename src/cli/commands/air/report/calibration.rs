@@ -7,7 +7,7 @@ use overlay_output::Column;
 use overlay_output::html::chart::{Axis, Chart, Mark, Series};
 use overlay_output::html::page::{document, table};
 
-use crate::cli::commands::table::calibrate::{
+use crate::cli::commands::air::calibrate::{
     EVALUATION_COLUMNS, PRECISION_COLUMNS, describe_interval, describe_spread_target, describe_targets, formula, setup,
     site_label,
 };

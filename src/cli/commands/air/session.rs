@@ -15,7 +15,7 @@ use overlay_core::network::Network;
 use overlay_core::time_zone::TimeZone;
 use overlay_transport::services::TableEdit;
 
-use super::{NamedEntries, find_entry};
+use crate::cli::commands::table::{NamedEntries, find_entry};
 use crate::cli::error::{CliError, Exit};
 
 /// The [`Cluster`] of one command.

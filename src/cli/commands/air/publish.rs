@@ -10,9 +10,9 @@ use overlay_core::api::failure::Failure;
 use overlay_core::jurisdiction::Jurisdiction;
 use overlay_transport::objects::{ObjectRequest, RulesChoice};
 
-use super::table::network::choose;
-use super::{call_leader, console};
+use super::network::choose;
 use crate::cli::arguments::{GlobalArgs, OverrideArgs};
+use crate::cli::commands::{call_leader, console};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::target::Target;
 

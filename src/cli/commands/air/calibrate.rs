@@ -14,9 +14,9 @@ use overlay_output::table::TextTable;
 use overlay_output::{Column, escape_markdown, tabulate};
 
 use super::calibrate_network::WholeNetworkArgs;
-use super::fetch_entries;
 use super::report as pages;
 use super::session::{Session, number, text};
+use crate::cli::commands::table::fetch_entries;
 use crate::cli::error::{CliError, Exit};
 use crate::cli::json::to_json;
 use crate::cli::page;

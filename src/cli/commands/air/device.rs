@@ -11,10 +11,10 @@ use overlay_runtime::key_file;
 use overlay_transport::devices::{DeviceReply, DeviceRequest, DeviceStatus, KeyAssignment, NewDevice};
 use overlay_transport::objects::ObjectRequest;
 
-use super::call_leader;
-use super::table::describe::print_csv;
-use super::writes::format_time;
 use crate::cli::arguments::{GlobalArgs, ListArgs, ListFormat};
+use crate::cli::commands::call_leader;
+use crate::cli::commands::table::describe::print_csv;
+use crate::cli::commands::writes::format_time;
 use crate::cli::error::{CliError, Exit};
 use crate::cli::json::to_json;
 

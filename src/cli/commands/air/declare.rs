@@ -15,7 +15,7 @@ use overlay_transport::services::TableEdit;
 
 use super::network::choose;
 use super::session::Session;
-use super::{edit, fetch_entries, find_schema, to_cli_error};
+use crate::cli::commands::table::{edit, fetch_entries, find_schema, to_cli_error};
 use crate::cli::empty_result::{QueryExecutor, check_codes, measures};
 use crate::cli::error::{CliError, Exit};
 

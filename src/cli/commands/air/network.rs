@@ -15,7 +15,7 @@ use overlay_core::network::{LIMITS_BYTES_MAX, Network, Rules};
 use overlay_output::table::TextTable;
 use overlay_transport::objects::{AlertStatus, ObjectRequest, RulesChange, RulesChoice};
 
-use super::{fetch_entries, find_schema, to_cli_error};
+use crate::cli::commands::table::{fetch_entries, find_schema, to_cli_error};
 use crate::cli::error::{CliError, Exit};
 
 #[derive(Debug, Args)]
@@ -102,7 +102,7 @@ fn read_limits(path: &Path) -> Result<String, CliError> {
 }
 
 /// Takes `table` out of the network to which it has been added, if there is one.
-pub(super) async fn leave(client: &Client, table: &str) -> Result<(), CliError> {
+pub(crate) async fn leave(client: &Client, table: &str) -> Result<(), CliError> {
     let entries = client.list_for_write().await.map_err(to_cli_error(client))?;
     match listed_network(&entries, table) {
         Some(network) if network.name != table => remove_table(client, &network.name, table).await,

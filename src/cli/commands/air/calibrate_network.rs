@@ -9,7 +9,7 @@ use overlay_transport::objects::{ObjectRequest, Objects};
 
 use super::calibrate::{Format, formula};
 use super::session::Session;
-use super::to_cli_error;
+use crate::cli::commands::table::to_cli_error;
 use crate::cli::error::{CliError, Exit};
 use crate::cli::json::to_json;
 

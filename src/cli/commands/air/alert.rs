@@ -8,8 +8,8 @@ use overlay_core::plural::plural;
 use overlay_output::table::TextTable;
 use overlay_transport::objects::{AlertState, AlertStatus, InstanceStatus, NewAlert, ObjectRequest};
 
-use super::call_leader;
 use crate::cli::arguments::GlobalArgs;
+use crate::cli::commands::call_leader;
 use crate::cli::error::{CliError, Exit};
 use crate::cli::json::to_json;
 
