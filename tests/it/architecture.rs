@@ -80,6 +80,25 @@ fn dependencies(package: &str) -> BTreeSet<String> {
     visited
 }
 
+/// The directories of `crates/`, from the lowest to the highest.
+const LAYERS: [&str; 5] = ["base", "overlay", "engine", "air", "server"];
+
+#[test]
+fn no_crate_depends_on_a_higher_layer() {
+    let mut layers = BTreeMap::new();
+    for directory in crate_dirs() {
+        let layer = LAYERS.iter().position(|layer| directory.parent().unwrap().ends_with(layer));
+        let manifest = fs::read_to_string(directory.join("Cargo.toml")).unwrap();
+        let package = manifest.split("name = \"").nth(1).and_then(|rest| rest.split('"').next()).unwrap();
+        layers.insert(package.to_owned(), layer.unwrap_or_else(|| panic!("{package} is in no layer")));
+    }
+    for (package, layer) in &layers {
+        let mut higher = dependencies(package);
+        higher.retain(|dependency| layers.get(dependency).is_some_and(|other| other > layer));
+        assert!(higher.is_empty(), "{package} is in crates/{}, and depends on {higher:?}", LAYERS[*layer]);
+    }
+}
+
 #[test]
 fn heavy_dependencies_stay_in_their_layers() {
     assert!(dependencies("overlay-engine").contains("datafusion-sql"));
@@ -154,6 +173,20 @@ fn node_layer(path: &str) -> Option<usize> {
     NODE_LAYERS.split_whitespace().position(|layer| format!("{path}::").starts_with(&format!("{layer}::")))
 }
 
+/// Returns the rest of each path in `code` that follows `start`. A list in braces gives one path for each item.
+fn paths_after(start: &str, code: &str) -> Vec<String> {
+    let mut paths = Vec::new();
+    for (index, _) in code.match_indices(start).filter(|(index, _)| !code[..*index].ends_with(char::is_alphabetic)) {
+        let import = &code[index + start.len()..];
+        let end = import.find(|c: char| !c.is_alphanumeric() && c != '_' && c != ':').unwrap_or(import.len());
+        let (prefix, rest) = import.split_at(end);
+        let list = rest.strip_prefix('{').and_then(|list| list.split('}').next()).unwrap_or_default();
+        let items = list.trim_end().trim_end_matches(',').split(',');
+        paths.extend(items.map(|item| format!("{prefix}{}", item.trim())));
+    }
+    paths
+}
+
 /// Returns the paths within the crate that each module below `root` imports. It omits the crate's root.
 fn imports(root: &str) -> BTreeMap<String, Vec<String>> {
     let mut imports = BTreeMap::new();
@@ -164,13 +197,7 @@ fn imports(root: &str) -> BTreeMap<String, Vec<String>> {
             let ancestor: String = modules[..depth].iter().map(|module| format!("{module}::")).collect();
             code = code.replace(&"super::".repeat(modules.len() - depth), &format!("crate::{ancestor}"));
         }
-        let mut names = Vec::new();
-        for import in code.split("crate::").skip(1) {
-            let end = import.find(|c: char| !c.is_alphanumeric() && c != '_' && c != ':').unwrap_or(import.len());
-            let (prefix, rest) = import.split_at(end);
-            let list = rest.strip_prefix('{').and_then(|list| list.split('}').next()).unwrap_or_default();
-            names.extend(list.split(',').map(|item| format!("{prefix}{}", item.trim())));
-        }
+        let mut names = paths_after("crate::", &code);
         names.retain(|name| !name.is_empty());
         imports.insert(modules.join("::"), names);
     }
@@ -215,13 +242,54 @@ fn imports_in_the_node_point_one_way() {
     assert_layered("crates/server/node/src/", node_layer);
 }
 
+/// Each line of the list has a file of the node, and an item of the application that it uses. The list may only shrink.
+#[test]
+fn the_node_uses_the_application_only_as_listed() {
+    let mut uses = BTreeSet::new();
+    for (path, code) in sources() {
+        let Some(file) = path.strip_prefix("crates/server/node/src/") else { continue };
+        if file.starts_with("air/") || file.starts_with("start/") {
+            continue;
+        }
+        // The second also finds the application in this crate and in the frontend, by any path.
+        for start in ["overlay_air", "air::", "overlay_devices"] {
+            uses.extend(paths_after(start, &code).iter().map(|rest| format!("{file} {start}{rest}")));
+        }
+    }
+    let listed = BTreeSet::from_iter(include_str!("application_in_node.txt").lines().map(str::to_owned));
+    let new = &uses - &listed;
+    assert!(new.is_empty(), "move this code to crates/server/node/src/air, or pass in what it needs: {new:#?}");
+    let unused = &listed - &uses;
+    assert!(unused.is_empty(), "remove these from tests/it/application_in_node.txt: {unused:#?}");
+}
+
+/// Returns the modules that the comment of a `lib.rs` or `mod.rs` lists, in their order.
+fn listed_modules(text: &str) -> Vec<&str> {
+    let items = text.lines().filter(|line| line.starts_with("//! - "));
+    items.flat_map(|item| item.split('`').skip(1).step_by(2)).collect()
+}
+
+/// The exports of `mod.rs` count as its highest layer, so that they cannot hide a cycle.
+#[test]
+fn imports_in_the_catalog_point_one_way() {
+    let root = "crates/overlay/cluster/src/";
+    let text = fs::read_to_string(project_dir().join(root).join("tables/mod.rs")).unwrap();
+    let listed = listed_modules(&text);
+    let layer_of = |path: &str| listed.iter().position(|module| path.split("::").nth(1) == Some(module));
+    for (module, names) in imports(root).iter().filter(|(module, _)| module.starts_with("tables::")) {
+        let own_layer = layer_of(module).unwrap_or_else(|| panic!("tables/mod.rs does not list {module}"));
+        for name in names.iter().filter(|name| name.starts_with("tables")) {
+            assert!(layer_of(name).is_some_and(|layer| layer <= own_layer), "{module} imports {name}");
+        }
+    }
+}
+
 /// The list in each `lib.rs` gives the order. What it does not list is an item of the root, which every module may use.
 #[test]
 fn imports_in_the_engine_the_planner_and_air_quality_point_one_way() {
     for root in ["crates/engine/engine/src/", "crates/engine/planner/src/", "crates/air/air-quality/src/"] {
         let lib = fs::read_to_string(project_dir().join(root).join("lib.rs")).unwrap();
-        let items = lib.lines().filter(|line| line.starts_with("//! - "));
-        let listed: Vec<&str> = items.flat_map(|item| item.split('`').skip(1).step_by(2)).collect();
+        let listed = listed_modules(&lib);
         assert_layered(root, |path| {
             let name = path.split("::").next()?;
             let is_module = lib.contains(&format!("mod {name};"));
@@ -247,6 +315,12 @@ fn wire_types_stay_in_the_transport_layer() {
         "crates/engine/engine/src/wire_predicate.rs",
     ];
     assert_confined(&["tonic::", "prost::", "::wire::", "::wire;"], &allowed);
+}
+
+/// CSV doubles quotation marks too, so only strings can be checked.
+#[test]
+fn sql_strings_are_quoted_in_one_place() {
+    assert_confined(&[r#".replace('\'', "''")"#], &["crates/base/core/src/quote.rs"]);
 }
 
 /// Its API changes with every major release.

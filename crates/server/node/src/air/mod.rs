@@ -3,7 +3,7 @@
 //! - [`write`](mod@write): what the application adds to writes, such as the review of private sites.
 //! - [`service`]: alerts, public pages, devices, feeds and reports.
 //!
-//! Apart from `start`, the other modules use the application only as a list in `tests/it/architecture.rs` permits.
+//! Apart from `start`, the other modules use the application only as `tests/it/application_in_node.txt` permits.
 
 pub mod service;
 pub mod write;
