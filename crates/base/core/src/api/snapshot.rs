@@ -186,7 +186,7 @@ pub struct Shuffle {
     pub bytes: u64,
 }
 
-/// Describes how a query ran. Long lists are truncated; see `docs/reference/bounds.md`.
+/// Describes how a query ran. Long lists are truncated.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct QueryDetail {
     #[serde(flatten)]
