@@ -1,6 +1,6 @@
 """Seeded arrivals of smoke in towns with one faulty sensor, as TABLE_current, the public page and the alerts show them.
 
-ARRIVALS is the least number of arrivals. Each seed has one for every fault.
+ARRIVALS is the least number of arrivals. Each seed has one for every fault. SEED is the first seed.
 """
 
 import json
@@ -36,7 +36,8 @@ FAULTS = {
     "unconfirmed": 4,
     **{f"isolated {fault}": 1 for fault in HIDDEN_FAULTS},
 }
-SEEDS = range(math.ceil(int(os.environ.get("ARRIVALS", "1")) / len(FAULTS)))
+FIRST_SEED = int(os.environ.get("SEED", 0))
+SEEDS = range(FIRST_SEED, FIRST_SEED + math.ceil(int(os.environ.get("ARRIVALS", "1")) / len(FAULTS)))
 HOUR = 3600
 DECLARE = "table declare air --site sensor --latitude lat --longitude lon"
 
