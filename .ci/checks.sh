@@ -1,137 +1,257 @@
-# The steps of CI in their order, followed by their commands. `.ci/run` reads this file, and defines the kinds of steps.
+# The steps of CI, the slow checks and the release checks in their order, followed by their commands. `.ci/run` reads this file, and
+# defines the kinds of steps. The line with `##` above each step is its description in `.ci/run --list`.
 #
 # shellcheck shell=bash disable=SC2030,SC2031,SC2154
 
 run_steps() {
+    ## Installs the tools that the build needs.
     required tools install_tools
+    ## Checks the formatting of the Rust code.
     step format cargo fmt --all --check
+    ## Checks links, and the length of the book.
     step documentation check_links
+    ## Builds the book.
     step book build_book
     # These are short, or mostly download and unpack, so they run beside the build.
+    ## Checks the dependencies and their licences.
     background lock-file check_lock_file
+    ## Lints the GitHub workflows.
     background workflows check_workflows
+    ## Checks the console's source code.
     background web-types check_web
+    ## Installs PostgreSQL, Chromium and the other programs that tests use.
     background test-tools install_test_tools
+    ## Installs the packages of the Python tests.
     background python-packages need_python_packages
+    ## Runs Clippy on overlay-host for Windows and macOS.
     background other-systems other_systems
     # Clippy compiles the workspace's crates, because a separate `cargo clippy` would check all dependencies again. A crate with a
     # warning fails to build, so it is never cached.
     RUSTC_WORKSPACE_WRAPPER=$(rustc --print sysroot)/bin/clippy-driver
     export RUSTC_WORKSPACE_WRAPPER CLIPPY_ARGS="-Dwarnings"
     # With huge pages in its allocator, the compiler takes about 6% less time.
+    ## Builds and lints the programs and the Rust tests.
     required build with MALLOC_CONF=thp:always,metadata_thp:always cargo test --locked --workspace --no-run
     finish
+    ## Checks that the tests of one crate reuse the build of the workspace.
     step single-crates single_crates
+    ## Tests the library that applies Windows' rules for files on Linux.
     step windows-rules tests/windows_rules/run --self-test
+    ## Runs the README's demo.
     step demo with_windows_rules readme_command cargo run -- demo
+    ## Runs the README's `sh` block as in a fresh clone, and each benchmark of `cargo bench` once.
     step readme with_windows_rules isolated python3 .ci/docs.py clone README.md "$target"
 
     # The Rust tests run beside the following steps, so that one side uses the cores while the other waits.
+    ## Runs the README's test command.
     background tests readme_command cargo test --workspace
     # Without a namespace, the Rust tests could take the default port.
     has_network_namespaces || finish
 
     # The steps in the foreground may use the default port. The three in the background do not, and mostly wait for timeouts.
+    ## Tests a cluster in two network namespaces. Requires root.
     background two-hosts with_namespaces tests/two_hosts.sh "$target/debug"
+    ## Runs the quickstart.
     step quickstart with_windows_rules python3 .ci/docs.py run docs/quickstart.md "$target/debug"
+    ## Runs the guide to sensors.
     step sensors python3 .ci/docs.py run docs/analyse/sensors.md "$target/debug"
+    ## Runs the guide to corrections.
     step corrections python3 .ci/docs.py run docs/analyse/corrections.md "$target/debug"
+    ## Tests exports to Delta Lake.
     step delta-export with_windows_rules marked_tests delta-export
+    ## Tests alerts.
     step alerts alerts
+    ## Runs the Python test files that name no step.
     step unmarked with_any_data unmarked_tests
     finish two-hosts
 
+    ## Tests retention.
     background retention with_windows_rules marked_tests backup -k retention
+    ## Tests security, devices, public pages, upgrades and other tasks of an operator.
     step operations with_windows_rules marked_tests operations
+    ## Tests certificates with an ACME server.
     step acme with_windows_rules acme
     finish retention
 
+    ## Tests backups and restores.
     background backup with_windows_rules marked_tests backup -k 'not retention'
+    ## Imports sample files. Requires the real data.
     step samples with_real_data marked_tests samples
+    ## Tests the air-quality views and reports. Requires the real data.
     step air-quality with_real_data marked_tests air-quality
     finish backup
 
+    ## Runs the labs.
     step labs with_windows_rules python3 .ci/docs.py run docs/teach/{labs,lab_routing,lab_chunking,lab_fairness,lab_failure,lab_split}.md "$target/debug"
+    ## Builds a wheel, and runs the sensor-network guide, which installs it.
     step network-guide network_guide
     finish
 
     # These use free ports, and most of them less than a core, so three run at once. The longest comes first.
+    ## Tests the console in Chromium.
     queued web-tests web_tests
+    ## Simulates ten unattended years of one node. Requires root.
     queued ten-years with_namespaces marked_tests ten-years
+    ## Installs the Python package, checks its types and tests it.
     queued python with_any_data python_package
+    ## Tests the clients of InfluxDB, and moving from it.
     queued collectors collectors
+    ## Tests the views of declared sensor tables.
     queued declared marked_tests declared
+    ## Compares results from summaries with a computation from the readings.
     queued summaries with_windows_rules marked_tests summaries
+    ## Tests calibration.
     queued calibrate marked_tests calibrate
+    ## Tests the PostgreSQL port with psql and psycopg.
     queued postgresql-port with_any_data with OVERLAY_CLIENTS='psql psycopg2 psycopg3' marked_tests postgresql-port
+    ## Tests MQTT.
     queued mqtt mqtt
+    ## Checks the history of concurrent writes and reads on three nodes during faults.
     queued history with_windows_rules marked_tests history
+    ## Compares 300 statements of the SQL fuzzer with PostgreSQL and DuckDB.
     queued sql-oracles with_oracles OVERLAY_STATEMENTS=0..300 ignored_tests 2 results_match_postgresql_and_duckdb
+    ## Compares three nodes with PostgreSQL after each of 60 random SQL writes.
     queued write-model marked_tests write-model
+    ## Tests Flight SQL's JDBC driver. Requires OVERLAY_JDBC_JAR.
     queued jdbc flight_jdbc
     finish
 
     # These tests measure delays, so they run alone.
+    ## Checks results, faults and load on the 2020 fire season. Requires the real data.
     step real-data with_real_data ignored_tests 11 real --skip real_data::combinations
 
-    slow first-hour first_hour
-    slow strategy-pairs with_real_data ignored_tests 1 real_data::combinations
-    slow postgresql-tools postgres_tools
-    slow keywords ignored_tests 1 no_keyword_overflows
-    slow sql-fuzzer with_oracles sql_fuzzer
-    slow sql-time-series with_oracles long_tests 1 time_series_match_postgresql
-    slow sql-equivalences with_oracles long_tests 3 ten_thousand
-    slow mixed-makes with OVERLAY_SEEDS=0..200 long_tests 1 instruments_have_the_hours
-    slow fast-paths with OVERLAY_SEEDS=0..500 long_tests 1 fast_paths_match
-    slow datafusion-corpus with_oracles datafusion_corpus
-    slow other-suites other_suites
-    slow tpch with_release tpch
-    slow workloads with_release workloads
-    slow query-simulation with OVERLAY_SEEDS=0..500 long_tests 1 faults_never_cause
-    slow reproducibility with OVERLAY_SEEDS=0..20 long_tests 1 same_seed_gives_same_history
-    slow write-simulation with OVERLAY_SEEDS=0..500 long_tests 6 no_fault_
-    slow long-write-model with_release with OVERLAY_STEPS=5000 OVERLAY_KILLS=50 pytest tests/test_corrections.py
-    slow long-summaries with_release with OVERLAY_STATEMENT_COUNT=5000 pytest tests/test_summaries.py -k generated
-    slow health-networks with_release with NETWORKS=20 INTERVAL=120 pytest -s tests/test_health.py -k simulated
-    slow smoke-arrivals with_release with ARRIVALS=500 pytest tests/air_quality/test_smoke.py
-    slow network-calibration with_real_data with_release with WHOLE_YEAR=1 pytest -s tests/air_quality/test_network_calibration.py -k left_out
-    slow openair openair
-    slow trend-errors with_release with WHOLE_GRID=1 pytest -s tests/air_quality/test_trend.py
-    slow hung-disk with HUNG_DISK=1 pytest tests/operations/test_notifications.py -k hung
-    slow privacy with_release with SEQUENCES=200 pytest tests/operations/test_privacy.py -k sequence
-    slow long-ten-years with_namespaces with_release with EPISODES=110 pytest -s tests/operations/test_ten_years.py
-    slow long-history with_release with OVERLAY_SECONDS=1800 OVERLAY_RESUME_S_MAX=6 pytest -s tests/test_history.py
-    slow consensus-model cargo_tests 1 --release -p overlay-cluster three_leaders -- --ignored --nocapture
-    slow failure-detector with OVERLAY_MEMBERS=1000 cargo_tests 1 --release -p overlay-cluster traffic_per_member -- --nocapture
-    slow host-cache-model cargo_tests 1 -p overlay-host --features loom model -- --nocapture
-    slow mutants mutants
-    slow append-cost with OVERLAY_PARTITIONS=1100 long_tests 1 append_to_a_large
-    slow kills with OVERLAY_KILLS=25 long_tests 1 killed_one
-    slow leader-kills with OVERLAY_KILLS=55 OVERLAY_KILLED=A OVERLAY_CLIENTS=20 long_tests 1 killed_one
-    slow append-kills with OVERLAY_KILLS=200 long_tests 1 across_leader_kills
-    slow joins with OVERLAY_JOINING=20 long_tests 1 many_join
-    slow import-under-load long_tests 1 adding_a_season
-    slow partition-limit long_tests 2 partition_limit
-    # Only the debug build checks for arithmetic overflow.
-    slow malformed with OVERLAY_MALFORMED=10000 cargo_tests 1 --workspace --test it frontends_reject_malformed
-    slow malformed-tls with REQUESTS=10000 pytest tests/operations -k malformed
-    slow six-hosts with_namespaces tests/six_hosts.sh "$target/debug"
-    slow postgresql-clients with_any_data postgres_clients
-    slow spark with_any_data spark
-    slow monitors monitors
-    slow fairness with_release fairness
-    slow live-writes with_release live_writes
-    slow small-machine with_release small_machine
-    slow visitors with_release with VISITORS=2000 pytest -s tests/operations/test_visitors.py
-    slow mqtt-load with_release mqtt_load
-    slow isolation with_release python3 -B benches/isolation.py --overlay "$target/release/overlay" --seconds-max 1
-    slow readers with_release tests/readers/run "$target/release"
-    slow containers with_namespaces with_release containers
-    slow packages with_namespaces packages
-    slow arm arm
-    slow wine with_real_data under_wine marked_tests wine
-    slow wine-units under_wine system_unit_tests
-    slow macos link_for_macos
+    slow_checks
+    release_checks
+}
+
+# The number after each name is its budget in seconds on two cores. The sum may be at most `slow_s_max`. It includes a release build
+# from nothing, and assumes that the cache has the tools and the build of CI. The Rust integration tests use that build, which also
+# checks for arithmetic overflow, because their optimised program would be another long build.
+# A budget is an allowance, not a measurement. The summary names each check that exceeds it.
+slow_checks() {
+    ## Runs up to seven simulated nodes during power loss, cut and delayed links, full disks and corrupt replicas.
+    slow query-simulation 150 seeded OVERLAY_SEEDS 20 long_tests 1 faults_never_cause
+    ## Checks that each seed of the query simulation gives the same history twice.
+    slow reproducibility 45 seeded OVERLAY_SEEDS 2 long_tests 1 same_seed_gives_same_history
+    # Some scenarios choose among four sizes of cluster by the seed.
+    ## Checks writes against a model during crashes, disk loss, restores, joins, leaves, splits, wrong clocks and damaged files.
+    slow write-simulation 420 seeded OVERLAY_SEEDS 4 long_tests 6 no_fault_
+    ## Explores every order of events with three Leaders or a delayed vote, with stateright.
+    slow consensus-model 300 cargo_tests 1 --release -p overlay-cluster three_leaders -- --include-ignored --nocapture
+    ## Explores the interleavings of processes in the host cache, with loom.
+    slow host-cache-model 90 cargo_tests 1 -p overlay-host --features loom model -- --include-ignored --nocapture
+
+    # These tests also require a share of conclusive statements, which smaller batches could miss by chance.
+    ## Compares generated statements on six nodes with PostgreSQL and DuckDB.
+    slow sql-fuzzer 240 with_oracles with OVERLAY_STATEMENTS=0..500 seeded OVERLAY_SEED 1 long_tests 2 results_match_postgresql_and_duckdb
+    ## Compares generated statements about gaps, `first`, `last` and the nearest row with PostgreSQL.
+    slow sql-time-series 90 with_oracles with OVERLAY_STATEMENTS=0..200 seeded OVERLAY_SEED 1 long_tests 1 time_series_match_postgresql
+    ## Compares generated statements with DuckDB, unoptimised plans, equivalent statements, one node and the mesh.
+    slow sql-equivalences 210 with_oracles with OVERLAY_STATEMENTS=0..200 seeded OVERLAY_SEED 1 long_tests 3 ten_thousand
+    ## Compares the fast paths with DataFusion's operators on random schemas and extreme values.
+    slow fast-paths 60 seeded OVERLAY_SEEDS 30 long_tests 1 fast_paths_match
+
+    ## Compares the hours of each instrument in a network of mixed makes with those that it has alone.
+    slow mixed-makes 60 seeded OVERLAY_SEEDS 8 long_tests 1 instruments_have_the_hours
+    ## Sends malformed HTTP and Flight requests.
+    slow malformed 90 with OVERLAY_MALFORMED=1000 seeded OVERLAY_SEED 1 long_tests 1 frontends_reject_malformed
+    ## Sends malformed requests over TLS, and malformed messages of devices.
+    slow malformed-tls 60 with REQUESTS=1000 seeded SEED 1 pytest tests/operations -k malformed
+
+    ## Kills and restarts the nodes other than the Leader during queries.
+    slow kills 120 with OVERLAY_KILLS=5 seeded OVERLAY_SEED 1 long_tests 1 killed_one
+    ## Kills and restarts the Leader during the queries of 20 clients.
+    slow leader-kills 120 with OVERLAY_KILLS=5 OVERLAY_KILLED=A OVERLAY_CLIENTS=20 seeded OVERLAY_SEED 1 long_tests 1 killed_one
+    ## Kills the Leader during appends, and checks that every protocol reads a current version.
+    slow append-kills 120 with OVERLAY_KILLS=10 seeded OVERLAY_SEED 1 long_tests 1 across_leader_kills
+    ## Joins 20 nodes during queries. Half of them then leave, and a quarter are killed.
+    slow joins 120 with OVERLAY_JOINING=20 long_tests 1 many_join
+    ## Fails if the unit tests of overlay-air-rules catch less than 90% of a twelfth of its mutants.
+    slow mutants 900 seeded SEED 1 mutants
+
+    ## Builds the optimised programs for the following checks.
+    slow release-build 2400 with_release true
+    ## Compares three nodes with PostgreSQL after each random SQL write or undo, during live writes and kills of the Leader.
+    slow long-write-model 150 with_release with OVERLAY_STEPS=200 OVERLAY_KILLS=2 seeded OVERLAY_SEED 1 pytest tests/test_corrections.py
+    # A run with fewer statements has no compaction.
+    ## Compares generated statements with a computation from the readings, between writes, flags, undos and a compaction.
+    slow long-summaries 300 with_release with OVERLAY_STATEMENT_COUNT=2500 seeded OVERLAY_SEED 1 pytest tests/test_summaries.py -k generated
+    ## Fails if kills, pauses and splits lose, duplicate, revert or resurrect a row, or if writes take over 6 s to resume.
+    slow long-history 180 with_release with OVERLAY_SECONDS=120 OVERLAY_RESUME_S_MAX=6 seeded OVERLAY_SEED 1 pytest -s tests/test_history.py
+    ## Checks the current values, the public page and the alerts when smoke arrives in towns with a faulty sensor.
+    slow smoke-arrivals 60 with_release seeded SEED 1 pytest tests/air_quality/test_smoke.py -k 'ten_minutes or clean_air'
+    ## Checks that no random sequence of operations publishes a private site.
+    slow privacy 120 with_release with SEQUENCES=10 seeded SEED 10 pytest tests/operations/test_privacy.py -k sequence
+    ## Runs a network with 79 million rows on a node of 512 MiB, and fails if a request fails or a peak reaches 400 MiB.
+    slow small-machine 720 with_release small_machine
+}
+
+release_checks() {
+    ## Runs and times the README's two commands from nothing, with Cargo's own settings and without Node.js.
+    release first-hour first_hour
+
+    ## Compares what pandas, SQLAlchemy, dbt and other tools show for Overlay and for PostgreSQL.
+    release postgresql-tools postgres_tools
+    ## Tests JDBC, R, QGIS and GDAL on the PostgreSQL port.
+    release postgresql-clients with_any_data postgres_clients
+    ## Tests the Python package with PySpark.
+    release spark with_any_data spark
+    ## Checks the OpenAPI document, the metrics, the dashboard's queries and gRPC reflection with their usual tools.
+    release monitors monitors
+    ## Checks that fourteen libraries read every output format.
+    release readers with_release tests/readers/run "$target/release"
+    ## Compares trends and wind with those of the R package openair.
+    release openair openair
+    ## Runs the queries of DataFusion's own tests that need no table, and fails on an unexplained difference.
+    release datafusion-corpus with_oracles datafusion_corpus
+    ## Runs the test suites of SQLite, PostgreSQL and TimescaleDB. Requires OVERLAY_SUITES.
+    release other-suites other_suites
+    ## Compares TPC-H at scale factor 1 with DuckDB, on one node and on six, with the tree and the mesh.
+    release tpch with_release tpch
+
+    ## Runs the reference query with every pair of strategies and every encoding. Requires the real data.
+    release strategy-pairs with_real_data long_tests 1 real_data::combinations
+    ## Checks that no keyword, however often it is repeated, overflows the stack of the SQL parser.
+    release keywords long_tests 1 no_keyword_overflows
+    # The next two limit a rate of errors, so they cannot run in small batches.
+    ## Compares TABLE_health with the known faults of 20 new simulated networks.
+    release health-networks with_release with NETWORKS=20 INTERVAL=120 pytest -s tests/test_health.py -k simulated
+    ## Counts false trends in 120 kinds of simulated series.
+    release trend-errors with_release with WHOLE_GRID=1 pytest -s tests/air_quality/test_trend.py
+    ## Calibrates a year of Denver's network, and checks the error at monitors that were left out. Requires the real data.
+    release network-calibration with_real_data with_release with WHOLE_YEAR=1 pytest -s tests/air_quality/test_network_calibration.py -k left_out
+    ## Adds 110 random faults to the ten unattended years. Requires root.
+    release long-ten-years with_namespaces with_release with EPISODES=110 pytest -s tests/operations/test_ten_years.py
+    ## Checks that a node reports a disk that does not respond, and stops its heartbeat.
+    release hung-disk with HUNG_DISK=1 pytest tests/operations/test_notifications.py -k hung
+    ## Injects network and disk faults in six network namespaces. Requires root.
+    release six-hosts with_namespaces tests/six_hosts.sh "$target/debug"
+
+    ## Checks startup, a query, an append and a repair at the limit of 10,000 partitions.
+    release partition-limit long_tests 2 partition_limit --release
+    ## Runs a node of 512 MiB under 2,000 idle and slow visitors.
+    release visitors with_release with VISITORS=2000 pytest -s tests/operations/test_visitors.py
+    ## Kills Mosquitto and the Leader during 100,000 messages, serves 2,000 publishers, and sends 10,000 malformed packets.
+    release mqtt-load with_release mqtt_load
+    ## Writes beside InfluxDB and VictoriaMetrics, and fails if a row is lost or duplicated, or if a result differs.
+    release live-writes with_release live_writes
+    ## Fails if a result under overload is wrong, or if the teams' shares do not tell `fair_queue` from `fifo`.
+    release fairness with_release fairness
+    ## Fails if a one-row write takes a second during a large UPDATE of another table.
+    release isolation with_release python3 -B benches/isolation.py --overlay "$target/release/overlay" --seconds-max 1
+
+    ## Runs the six services of the Compose file, without a container engine. Requires root.
+    release containers with_namespaces with_release containers
+    ## Builds the release files, or takes the programs in PROGRAM_DIR, and tests each in a clean root. Requires root.
+    release packages with_namespaces packages
+    ## Cross-compiles for 64-bit Arm, and runs the demo and the network guide under emulation.
+    release arm arm
+    ## Cross-compiles for Windows, and tests the programs under Wine. Requires the real data.
+    release wine with_real_data under_wine marked_tests wine
+    ## Runs the unit tests of the crates that touch the system under Wine.
+    release wine-units under_wine system_unit_tests
+    ## Links the programs and compiles the tests for macOS, but cannot run them.
+    release macos link_for_macos
 }
 
 # Checks the rules of deny.toml.
@@ -231,9 +351,9 @@ ignored_tests() {
     cargo_tests "$1" --workspace --test it -- --ignored --test-threads=1 "${@:2}"
 }
 
-# Runs all integration tests that match a filter, optimised, and prints their measurements: long_tests MINIMUM FILTER.
+# Runs all integration tests that match a filter, and prints their output: long_tests MINIMUM FILTER [CARGO_OPTION...].
 long_tests() {
-    cargo_tests "$1" --workspace --test it --release -- --include-ignored --test-threads=1 --nocapture "$2"
+    cargo_tests "$1" --workspace --test it "${@:3}" -- --include-ignored --test-threads=1 --nocapture "$2"
 }
 
 pytest() {
@@ -304,7 +424,7 @@ openair() {
     RSCRIPT=$tools/openair/bin/Rscript marked_tests openair
 }
 
-# JDBC and R are large installations, so they are a slow check.
+# JDBC and R are large installations, so they are a release check.
 postgres_clients() {
     need_java
     [ -f /usr/share/java/postgresql.jar ] || apt_install libpostgresql-jdbc-java
@@ -314,7 +434,6 @@ postgres_clients() {
     pytest tests/postgres/test_clients.py
 }
 
-# Compares what pandas, SQLAlchemy and other tools show for Overlay and for PostgreSQL.
 postgres_tools() {
     install_tool postgres-tools from_pypi -r tests/postgres/requirements.txt
     install_tool node-postgres from_npm tests/postgres/package.json
@@ -323,7 +442,6 @@ postgres_tools() {
     DBT_PYTHON=$tools/dbt/bin/python NODE_PATH=$tools/node-postgres/node_modules BIN_DIR=$target/debug "$tools/postgres-tools/bin/python" -B -m postgres.tools
 }
 
-# Installs the Python package, checks its types and tests it.
 python_package() {
     local copy=$scratch/$current-source environment=$scratch/$current-environment packages
     need_python_packages
@@ -380,7 +498,7 @@ monitors() {
     noting_skips tests/monitors.sh "$target/debug"
 }
 
-# Fails if the unit tests of the rules catch less than 90% of the mutants that compile. A timeout counts as not caught.
+# Tests every twelfth mutant, starting with the one that SEED selects. Only those that compile count, and a timeout is not a catch.
 mutants() {
     local results=$scratch/mutants.out caught total
     # Clippy would reject most mutants, and the shared build must not get any.
@@ -389,18 +507,12 @@ mutants() {
     unset CARGO_INCREMENTAL CARGO_PROFILE_DEV_CODEGEN_UNITS
     install_tool cargo-mutants from_crates cargo-mutants@27.1.0
     # The codes 2 and 3 report mutants that survived or timed out.
-    "$tools/cargo-mutants/bin/cargo-mutants" mutants --package overlay-air-rules --cargo-arg=--lib --output "$scratch" || [[ $? == [23] ]]
+    "$tools/cargo-mutants/bin/cargo-mutants" mutants --package overlay-air-rules --cargo-arg=--lib --output "$scratch" \
+        --jobs 2 --sharding round-robin --shard $((SEED % 12))/12 || [[ $? == [23] ]]
     caught=$(wc -l <"$results/caught.txt")
     total=$(cat "$results"/{caught,missed,timeout}.txt | wc -l)
     echo "$caught of $total mutants were caught"
     ((total > 0 && caught * 100 >= total * 90))
-}
-
-sql_fuzzer() {
-    local seed
-    for seed in ${OVERLAY_SEED:-1 2 3}; do
-        OVERLAY_SEED=$seed long_tests 2 results_match_postgresql_and_duckdb
-    done
 }
 
 datafusion_corpus() {
@@ -429,14 +541,6 @@ with_release() {
 tpch() {
     install_tool tpch from_pypi tpchgen-cli pyarrow duckdb==1.1.3
     "$tools/tpch/bin/python" -B tests/tpch.py "$target/release/overlay"
-}
-
-workloads() {
-    need_python_packages
-    local suite
-    for suite in h2o ssb unsorted; do
-        "$venv/bin/python" -B benches/generated.py --overlay "$target/release/overlay" --suite "$suite" --rows 0.3 --rounds 1 --peers
-    done
 }
 
 fairness() {

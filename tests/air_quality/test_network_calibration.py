@@ -69,7 +69,7 @@ def rmse(errors):
     return math.sqrt(sum(error**2 for error in errors) / len(errors))
 
 
-@pytest.mark.skipif("WHOLE_YEAR" not in os.environ, reason="the slow check network-calibration runs it")
+@pytest.mark.skipif("WHOLE_YEAR" not in os.environ, reason="the release check network-calibration runs it")
 def test_sensors_match_the_monitor_that_was_left_out(node, denver):
     sensors = read(denver / "sensors.csv", "sensor")
     monitors = read(denver / "monitors.csv", "site")

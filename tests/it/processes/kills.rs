@@ -118,7 +118,9 @@ fn killed_one_after_the_other() {
         ["A", "B", "C", "D", "E", "F"].map(|id| (id.to_owned(), sandbox.start(&["node", "--id", id]))).into();
     sandbox.wait_until_ready();
     let is_finished = AtomicBool::new(false);
-    let mut rng = fastrand::Rng::with_seed(1);
+    let seed: u64 = env_or_default("OVERLAY_SEED", "1").parse().expect("a number");
+    println!("seed {seed}");
+    let mut rng = fastrand::Rng::with_seed(seed);
     let mut killed_at = Vec::new();
     let outcomes: Vec<Outcome> = std::thread::scope(|scope| {
         let threads: Vec<_> = (0..clients)
