@@ -7,7 +7,7 @@
 //! - `local_state` and `unconfigured` support clusters without a configuration file.
 //! - `config_copy` repairs a damaged configuration file.
 //! - `spawn` starts and stops node processes, and `memory` fits them and the commands to the machine.
-//! - `sandbox` runs a temporary cluster, and `page` writes HTML pages with charts.
+//! - `sandbox` runs a temporary cluster, and `page` writes HTML reports to files.
 //! - `error` and `interrupt` handle errors and Ctrl-C.
 //! - [`overlay_output`] writes results. `empty_result` explains why one has no rows, and `json` serializes reports.
 

@@ -14,8 +14,9 @@
 //! - [`aqi`]: the breakpoints of the Air Quality Index, for SQL functions and generated data.
 //! - [`jurisdiction`], [`air_index`]: the authorities whose rules a network can follow, and their indices.
 //! - [`stats`], [`row_counts`]: partition statistics and the row counts of writes.
-//! - [`date_summary`], [`duration`], [`plural`], [`suggestion`]: helpers for formatting messages.
-//! - [`quote`]: names and strings in SQL statements.
+//! - [`date_summary`], [`plural`], [`suggestion`]: helpers for formatting messages.
+//! - [`duration`]: parses and formats durations.
+//! - [`quote`]: quotes names and strings for SQL statements.
 //! - [`second_set`]: the times of the readings in a summary.
 //! - [`lengths`]: checked integer narrowing.
 //! - [`memory`]: scales buffers to the memory of the process. It is the only state in this crate.

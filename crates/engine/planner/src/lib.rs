@@ -1,4 +1,4 @@
-//! Turns SQL and table queries into physical plans over leaves. [`overlay_sql`] parses and rewrites the statements,
+//! Turns SQL and range queries into physical plans over leaves. [`overlay_sql`] parses and rewrites the statements,
 //! and [`overlay_engine`] executes the plans.
 //!
 //! Each module imports only those that precede it in this list, which `tests/it/architecture.rs` checks:

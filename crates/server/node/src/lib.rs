@@ -21,7 +21,8 @@
 //! 11. `ports`: the listening sockets.
 //! 12. `start`: assembles these components and spawns their tasks.
 //!
-//! [`air`] has the air-quality application. Its modules have their places in that order beside `write` and `services`.
+//! [`air`] has the air-quality application. It extends `write` and `services`, and the same test orders its modules
+//! among theirs.
 
 pub mod acme;
 pub mod air;

@@ -1,4 +1,4 @@
-//! Renders reports as HTML pages that need no other file.
+//! Renders reports as HTML pages, with the frame and the charts of [`overlay_output::html`].
 
 pub mod labels;
 pub mod monthly;

@@ -63,7 +63,7 @@ pub struct Change {
     pub version: u32,
     pub id: ChangeId,
     pub kind: ChangeKind,
-    /// See [`Author::user`].
+    /// See [`super::Author::user`].
     pub user: String,
     /// The version whose change this one reverts.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -5,13 +5,15 @@
 //! writes can be concurrent. The [`version_vector`] detects that, and both results are retained until they are
 //! merged.
 //!
-//! Each module imports only those that precede it here, which `tests/it/architecture.rs` checks. The parts of an entry:
+//! Each module imports only those that precede it in these lists, which `tests/it/architecture.rs` checks.
+//!
+//! The parts of an entry:
 //!
 //! - [`names`] has the reserved names.
 //! - [`version_vector`] orders changes.
 //! - `receipt` records the outcome of a write.
 //! - `version` lists the partitions of a table.
-//! - [`retention`] is the period for which rows are kept.
+//! - [`retention`] records how long rows are kept.
 //! - [`sources`] recognises repeated files and uploads.
 //! - [`log`] records where the rows are that are not in a partition yet.
 //! - [`closed_log`] records the copies of earlier logs that are unread, and the gaps that they leave.
@@ -31,7 +33,7 @@
 //! - [`catalog`] finds, merges and replicates entries.
 //! - `successor` derives the next entry of a table.
 //! - [`limits`] bounds the catalog, and drops the oldest history.
-//! - [`objects`] stores alerts, jobs and publications as entries.
+//! - [`objects`] stores alerts, jobs and other settings as entries.
 //! - [`networks`] records which tables share their sites and views.
 //! - `declarations` keeps a table consistent with the tables of its sites, flags and calibrations.
 //! - [`compaction`] decides which partitions are merged.

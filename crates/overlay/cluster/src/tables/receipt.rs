@@ -18,7 +18,7 @@ pub struct Receipt {
 
 /// The effect of a write of rows to a table (`overlay import`).
 ///
-/// A *day* here stands for a month or a year in a coarser table; see [`TableVersion::days`].
+/// A *day* here stands for a month or a year in a coarser table; see [`super::TableVersion::days`].
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChangeSummary {
     /// The current version after the write.

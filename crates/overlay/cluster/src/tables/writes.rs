@@ -49,7 +49,7 @@ pub struct PartitionWrite {
     pub is_complete: bool,
     /// Whether the files that were imported may be imported again, because some of their rows are deleted.
     pub forgets_sources: bool,
-    /// Whether a statement removes rows or columns; see [`LastChanges::removal`].
+    /// Whether a statement removes rows or columns; see [`super::LastChanges::removal`].
     pub removes_data: bool,
 }
 

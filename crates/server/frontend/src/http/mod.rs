@@ -12,6 +12,7 @@
 //! - `people` serves invitations.
 //! - [`basemap`] serves the background of maps.
 //! - `health` checks that data is available and can be stored, and `notifications` serves problems and their messages.
+//! - `backups` serves the scheduled backup.
 //! - `console` serves the files of the web console, and `cluster` the routes that observe and operate the cluster.
 //! - [`crate::air`] has the routes of alerts, public pages, networks and devices.
 

@@ -1,15 +1,15 @@
 //! Adds the rules of sensor networks to writes.
 //!
-//! [`crate::write`] calls these:
+//! Modules that [`crate::write`](mod@crate::write) calls:
 //!
 //! - `device_records` holds the clocks and the budgets of devices.
 //! - `supporting` adds rows to the tables of a network, and `privacy` finds those that keep its sites private.
-//! - `jurisdiction` records the rules that its files imply.
+//! - `jurisdiction` records the rules that a network's files imply.
 //! - [`companion`] finds the table of a network that takes imported files.
 //! - `device_filter` applies the clocks and the budgets of devices to their rows, with the functions of `device_rows`.
 //! - `instruments` keeps the bindings of the devices' keys, and `senders` collects the changes that a request makes to them.
 //!
-//! These call it:
+//! Modules that make writes of their own:
 //!
 //! - `devices` converts the messages of devices to line protocol.
 //! - `networks` adds tables to networks.

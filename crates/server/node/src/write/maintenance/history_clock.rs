@@ -1,6 +1,6 @@
 //! Determines whether the clock may be used to drop old history.
 //!
-//! As for [retention](overlay_cluster::tables::retention), a *jump* is a change of the clock that the elapsed time does not
+//! As for [retention](crate::write::expiry_clock), a *jump* is a change of the clock that the elapsed time does not
 //! explain within a tolerance. It means either a long outage or a wrong clock. Keeping history for too long does little
 //! harm, so no operator has to decide which: after a jump, the node must run for one whole period before it drops any
 //! by its time. [`Checkpoints`] bound the history if jumps are more frequent, or if a change is dated in the future.

@@ -1,4 +1,4 @@
-//! Applies the retention periods of tables on the Leader. [`overlay_cluster::tables::retention`] has the rules.
+//! Applies the retention periods of tables on the Leader. `overlay_cluster::tables::expiry` has the rules.
 //!
 //! Rows are dropped only by a time that a majority of the members has confirmed. This node's clock only decides when to
 //! ask them.
