@@ -11,6 +11,9 @@
 //!
 //! Invariant: a message has one site, and chooses neither its table nor the names of its columns.
 //!
+//! To add a kind of device, put a file in `mappings/` and its requests in the repository's `tests/devices/requests/`,
+//! and describe it in `docs/analyse/sensors.md`.
+//!
 //! ```
 //! use overlay_devices::instrument::Instrument;
 //! use overlay_devices::{Mapping, Message};

@@ -15,6 +15,9 @@
 //! Invariant: a process may be killed or suspended between any two instructions without causing another process to
 //! block, to read unwritten data, or to lose memory that it is reading.
 //!
+//! To add a call that differs between systems, write a portable function with a file for each system behind it, and a
+//! test in this crate's `tests/contract/`.
+//!
 //! # Example
 //!
 //! ```

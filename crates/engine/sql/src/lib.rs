@@ -10,6 +10,8 @@
 //! | [`limits`] | What a statement may use, and how large it may become. |
 //! | [`upstream`] | Workarounds for defects that a release of DataFusion or sqlparser may fix. |
 //!
+//! To add a rewrite, put a file in its group, call it from one of those passes, and add a test to `tests/sql/`.
+//!
 //! The other modules serve the engine and the clients:
 //! - [`rejection`] and [`error`] produce the error messages, with [`function_hints`], and [`display`] formats conditions for them.
 //! - [`mod@write`] translates `INSERT`, `UPDATE` and the other writes into queries.

@@ -11,6 +11,10 @@
 //! - [`tokens`]: the replicated table of access tokens.
 //! - [`alerts`], [`jobs`], [`notifications`], [`publications`] and [`devices`]: the other objects in the catalog.
 //!
+//! `overlay_membership` runs failure detection, succession, consensus and the token table. `overlay_rpc` floods
+//! announcements and adopts links. `overlay_node` follows the placement, admits members, changes and maintains tables,
+//! and runs alerts and jobs.
+//!
 //! # Example
 //!
 //! Find the shortest route between two nodes:

@@ -1,6 +1,9 @@
 //! The quality checks of one series, and of two channels. They are specified in `docs/analyse/checks.md`.
 //!
 //! Invariant: the result for an hour depends only on its readings and on those of the [`LOOK_BACK_S`] before it.
+//!
+//! A new check also belongs in the oracle `tests/air_quality/checks.py`, and in [`Limits::decisive_ranges`] if it tests
+//! single values.
 
 mod gases;
 

@@ -1,4 +1,7 @@
 //! The limits of each jurisdiction, which are the files in `crates/air/air-rules/limits/`, and those of the user.
+//!
+//! To add or revise a limit, add a row there, and update `docs/reference/jurisdictions.md`. [`crate::annual`] applies
+//! the rows.
 
 mod file;
 mod limit;

@@ -3,6 +3,9 @@
 //! A [`Reason`] says how a caller can react to a failure, and determines its gRPC code, HTTP status and exit code. A
 //! [`SqlState`] adds what is wrong with the statement. It is chosen where the error occurs, and never derived from the
 //! message, which contains the user's own names and values.
+//!
+//! To raise a state inside DataFusion, use `overlay_functions::sql_err!`, or list DataFusion's own message in
+//! `overlay_sql::error`. Add a case to `tests/postgres/test_errors.py`.
 
 use super::failure::Failure;
 use super::reason::Reason;

@@ -5,6 +5,9 @@
 //! - [`readings`] completes the select of a spec that produces readings.
 //!
 //! Invariant: all files of one import have the same layout.
+//!
+//! To add a preset, put its spec in this crate's `presets/`, list it here, and describe it in
+//! `docs/analyse/presets.md`.
 
 pub mod columns;
 pub mod intervals;

@@ -2,6 +2,11 @@
 //! else is excluded, so upgrading DataFusion never enables a feature implicitly.
 //!
 //! Scanning nodes register only these functions, so a peer cannot make them evaluate one that the Leader would reject.
+//!
+//! To add a function, write it in [`overlay_functions`] and list it here; those about air quality belong in
+//! `overlay-air-quality`. A function of DataFusion that builds strings also needs a bound in
+//! [`overlay_functions::string_limits`]. An optimizer rule that is wrong for some plans needs a guard in
+//! [`crate::upstream`].
 
 use std::collections::HashSet;
 use std::sync::{Arc, LazyLock};

@@ -3,6 +3,8 @@
 //! An entry *includes* a change if the change is in its version vector.
 //!
 //! Invariant: no entry of a table includes another. A table has several entries only after concurrent changes.
+//!
+//! New replicated state must define how its concurrent changes merge.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -10,6 +10,8 @@
 //! - `choose_replica` returns one of the candidates, and `order` only permutes them. Both receive them sorted by id.
 //! - `in_flight` is at least 1, and `usize::MAX` means unlimited.
 //! - Any two strategies differ in some case that a user can observe.
+//!
+//! To add a strategy, create a submodule and register it in [`STRATEGIES`].
 
 mod capacity;
 pub mod contract;

@@ -8,6 +8,8 @@
 //! - `subscriptions` subscribes to MQTT brokers.
 //! - [`feeds`] downloads the readings of publishers, and `feed_writer` writes them for scheduled jobs.
 //! - `operations` flags, edits sites, calibrates and reports, for the console.
+//!
+//! Alerts and pages run the statements of [`overlay_air_quality::monitoring`] as any client would.
 
 pub(crate) mod alerts;
 mod device_settings;

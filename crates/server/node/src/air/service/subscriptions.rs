@@ -1,4 +1,4 @@
-//! Runs the subscriptions to MQTT brokers while this node leads.
+//! Runs the subscriptions to MQTT brokers while this node leads. [`overlay_frontend::air::mqtt`] has the protocol.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;

@@ -2,6 +2,14 @@
 //! design.
 //!
 //! This module is the entrance. It passes rows to the Leader, repeats them across a failover, and queues them there.
+//! The rows come from [`super::entry`]: line protocol, the messages of devices, and small uploads. The Leader then:
+//!
+//! 1. Takes all waiting requests of a table as one group, and fits the columns to its rows.
+//! 2. Finds the stored rows that have the same keys, and applies the group to them ([`overlay_storage::points`]).
+//! 3. Appends the changes to the log (`crate::replicas::logs`) and to the tail.
+//! 4. Later flushes the tail to partitions, in a transaction like that of an import.
+//!
+//! The modules are:
 //!
 //! - `table_task` serves one queue: its modules commit groups, change columns, and flush and recover the log.
 //! - `points` fits rows without a schema to a table, and `classify` decides which of them are accepted.

@@ -1,5 +1,5 @@
 //! Drops the changes that are older than `history_hours`, or that are in the way of writes on full disks.
-//! [`crate::replicas::garbage`] then deletes their files.
+//! [`crate::replicas::garbage`] then deletes their files. [`overlay_cluster::tables::limits`] has the rules.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
