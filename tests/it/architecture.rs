@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 
 fn project_dir() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
@@ -18,8 +19,10 @@ fn crate_dirs() -> impl Iterator<Item = PathBuf> {
     subdirectories(&project_dir().join("crates")).flat_map(|layer| subdirectories(&layer))
 }
 
-/// Returns the code of the shipped crates by path, without comment lines and unit tests.
-fn sources() -> BTreeMap<String, String> {
+/// The code of the shipped crates by path, without comment lines and unit tests.
+static SOURCES: LazyLock<BTreeMap<String, String>> = LazyLock::new(read_sources);
+
+fn read_sources() -> BTreeMap<String, String> {
     fn visit(path: &Path, sources: &mut BTreeMap<String, String>) {
         let name = path.strip_prefix(project_dir()).unwrap().to_string_lossy().replace('\\', "/");
         if name.trim_end_matches(".rs").ends_with("tests") {
@@ -44,9 +47,9 @@ fn sources() -> BTreeMap<String, String> {
 #[track_caller]
 fn assert_confined(patterns: &[&str], allowed: &[&str]) {
     let mut violations = Vec::new();
-    for (path, code) in sources() {
+    for (path, code) in &*SOURCES {
         if !allowed.iter().any(|prefix| path.starts_with(prefix)) {
-            let found_patterns = patterns.iter().filter(|pattern| mentions(&code, pattern));
+            let found_patterns = patterns.iter().filter(|pattern| mentions(code, pattern));
             violations.extend(found_patterns.map(|pattern| format!("{path} contains {pattern}")));
         }
     }
@@ -59,18 +62,23 @@ fn mentions(code: &str, pattern: &str) -> bool {
     code.match_indices(pattern).any(|(start, _)| !starts_with_word || !code[..start].ends_with(char::is_alphabetic))
 }
 
-/// Returns the packages that `package` depends on in `Cargo.lock`, directly or indirectly, including for its tests.
+/// The direct dependencies of each package in `Cargo.lock`, including those of its tests and of all its versions.
+static LOCK_FILE: LazyLock<BTreeMap<String, Vec<String>>> = LazyLock::new(|| {
+    let mut packages: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    for entry in include_str!("../../Cargo.lock").split("\nname = \"").skip(1) {
+        let (name, rest) = entry.split_once('"').unwrap();
+        let dependencies = rest.lines().filter_map(|line| line.strip_prefix(" \"")?.split([' ', '"']).next());
+        packages.entry(name.to_owned()).or_default().extend(dependencies.map(str::to_owned));
+    }
+    packages
+});
+
+/// Returns the packages that `package` depends on, directly or indirectly, including for its tests.
 fn dependencies(package: &str) -> BTreeSet<String> {
-    let lock = fs::read_to_string(project_dir().join("Cargo.lock")).unwrap();
     let mut visited = BTreeSet::new();
     let mut pending = vec![package.to_owned()];
     while let Some(name) = pending.pop() {
-        let header = format!("\nname = {name:?}\n");
-        let entries: Vec<&str> = lock.split("[[package]]").filter(|entry| entry.starts_with(&header)).collect();
-        assert!(!entries.is_empty(), "{name} is not in Cargo.lock");
-        let dependency_lines =
-            entries.iter().flat_map(|entry| entry.lines()).filter_map(|line| line.strip_prefix(" \""));
-        let names = dependency_lines.filter_map(|line| line.split([' ', '"']).next()).map(str::to_owned);
+        let names = LOCK_FILE.get(&name).unwrap_or_else(|| panic!("{name} is not in Cargo.lock")).iter().cloned();
         // No code can use a package through this crate.
         let names = names.filter(|name| name != "overlay-features");
         // The platform layer needs Tokio for signals and sockets, and does not re-export it to the users of its files.
@@ -190,9 +198,10 @@ fn paths_after(start: &str, code: &str) -> Vec<String> {
 /// Returns the paths within the crate that each module below `root` imports. It omits the crate's root.
 fn imports(root: &str) -> BTreeMap<String, Vec<String>> {
     let mut imports = BTreeMap::new();
-    for (path, mut code) in sources() {
+    for (path, code) in &*SOURCES {
         let Some(file) = path.strip_prefix(root).filter(|file| *file != "lib.rs") else { continue };
         let modules: Vec<&str> = file.trim_end_matches(".rs").trim_end_matches("/mod").split('/').collect();
+        let mut code = code.clone();
         for depth in 0..modules.len() {
             let ancestor: String = modules[..depth].iter().map(|module| format!("{module}::")).collect();
             code = code.replace(&"super::".repeat(modules.len() - depth), &format!("crate::{ancestor}"));
@@ -246,14 +255,14 @@ fn imports_in_the_node_point_one_way() {
 #[test]
 fn the_node_uses_the_application_only_as_listed() {
     let mut uses = BTreeSet::new();
-    for (path, code) in sources() {
+    for (path, code) in &*SOURCES {
         let Some(file) = path.strip_prefix("crates/server/node/src/") else { continue };
         if file.starts_with("air/") || file.starts_with("start/") {
             continue;
         }
         // The second also finds the application in this crate and in the frontend, by any path.
         for start in ["overlay_air", "air::", "overlay_devices"] {
-            uses.extend(paths_after(start, &code).iter().map(|rest| format!("{file} {start}{rest}")));
+            uses.extend(paths_after(start, code).iter().map(|rest| format!("{file} {start}{rest}")));
         }
     }
     let listed = BTreeSet::from_iter(include_str!("application_in_node.txt").lines().map(str::to_owned));
@@ -362,7 +371,7 @@ fn platform_specific_code_stays_in_few_files() {
 #[test]
 fn clippy_forbids_raw_file_operations_outside_the_platform_layer() {
     let root = fs::read_to_string(project_dir().join("clippy.toml")).unwrap();
-    for path in sources().keys().filter(|path| path.ends_with("src/lib.rs") && !path.starts_with("crates/base/host/")) {
+    for path in SOURCES.keys().filter(|path| path.ends_with("src/lib.rs") && !path.starts_with("crates/base/host/")) {
         let path = project_dir().join(path);
         let nearest = path.ancestors().find_map(|dir| fs::read_to_string(dir.join("clippy.toml")).ok()).unwrap();
         for rule in root.lines().filter(|line| !line.starts_with('#')) {
@@ -375,7 +384,7 @@ fn clippy_forbids_raw_file_operations_outside_the_platform_layer() {
 /// The rest of the node may use these, so Clippy does not check it.
 #[test]
 fn the_coverage_check_is_deterministic() {
-    let code = &sources()["crates/server/node/src/query/coverage_check.rs"];
+    let code = &SOURCES["crates/server/node/src/query/coverage_check.rs"];
     assert!(!["::now", "::spawn", "getrandom"].iter().any(|call| code.contains(call)));
 }
 

@@ -1,10 +1,14 @@
 //! Range queries on a full cluster return the rows of the CSV files under every strategy.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
 use overlay_cluster::routing::forwarding;
 use overlay_columnar::encoding::ENCODINGS;
 use overlay_core::api::request::QuerySpec;
 use overlay_core::api::response::QueryState;
 use overlay_scheduler::chunking;
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use crate::support::client::range;
@@ -12,12 +16,19 @@ use crate::support::cluster::{Cluster, Setup, TestTopology};
 use crate::support::oracle::OracleQuery;
 use crate::support::rows::assert_same;
 
+/// Returns the oracle's rows. All clusters here have the same data, so each result is computed once for all tests.
+fn expected_rows(cluster: &Cluster, query: &OracleQuery) -> Arc<Vec<String>> {
+    static RESULTS: Mutex<BTreeMap<String, Arc<Vec<String>>>> = Mutex::new(BTreeMap::new());
+    let compute = || Arc::new(cluster.oracle.expected_rows(query));
+    Arc::clone(RESULTS.lock().entry(format!("{query:?}")).or_insert_with(compute))
+}
+
 /// Asserts that the result is complete and equals the oracle's as a multiset.
 async fn check_query(cluster: &Cluster, query: &OracleQuery, encoding: &'static str, label: &str) {
     let label = format!("{query:?} as {encoding}, {label}");
     let result = cluster.query(QuerySpec { encoding, ..range(query) }).await;
     let result = result.unwrap_or_else(|error| panic!("{label}: {error}"));
-    assert_same(&result.rows, &cluster.oracle.expected_rows(query), &label);
+    assert_same(&result.rows, &expected_rows(cluster, query), &label);
     assert_eq!(result.footer.state, QueryState::Ready, "{label}");
     assert_eq!(result.footer.rows, result.rows.len() as u64, "{label}");
     assert!(result.footer.coverage.is_complete(), "{label}");
@@ -31,7 +42,7 @@ async fn check_limit(cluster: &Cluster, query: &OracleQuery, limit: u64, label: 
     let label = format!("{query:?} limit {limit}, {label}");
     let result = cluster.query(QuerySpec { limit: Some(limit), ..range(query) }).await;
     let result = result.unwrap_or_else(|error| panic!("{label}: {error}"));
-    let mut remaining = cluster.oracle.expected_rows(query);
+    let mut remaining = expected_rows(cluster, query).to_vec();
     assert_eq!(result.rows.len(), remaining.len().min(limit as usize), "{label}");
     for row in &result.rows {
         let index =
@@ -96,7 +107,7 @@ async fn check_all_combinations(forwarding: &str, asynchronous: bool) {
             }
         }
         let ozone_query = OracleQuery { parameter: Some("OZONE"), ..OracleQuery::default() };
-        let match_count = cluster.oracle.expected_rows(&ozone_query).len() as u64;
+        let match_count = expected_rows(&cluster, &ozone_query).len() as u64;
         for limit in [0, 1, 65, match_count - 1, match_count + 1] {
             check_limit(&cluster, &ozone_query, limit, &label).await;
         }
