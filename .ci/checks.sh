@@ -43,8 +43,8 @@ run_steps() {
     step readme with_windows_rules isolated python3 .ci/docs.py clone README.md "$target"
 
     # The Rust tests run beside the following steps, so that one side uses the cores while the other waits.
-    ## Runs the README's test command.
-    background tests readme_command cargo test --workspace
+    ## Runs the README's test command, and then the tests that it omits as long.
+    background tests rust_tests
     # Without a namespace, the Rust tests could take the default port.
     has_network_namespaces || finish
 
@@ -313,6 +313,11 @@ readme_command() {
     fi
 }
 
+rust_tests() {
+    readme_command cargo test --workspace
+    isolated tests/long
+}
+
 # Runs the README's commands as a newcomer does: outside the cache, which has other settings, and without a usable Node.js.
 first_hour() {
     mkdir -p "$scratch"/first-hour/bin
@@ -322,7 +327,14 @@ first_hour() {
     unset CARGO_TARGET_DIR CARGO_INCREMENTAL CARGO_PROFILE_DEV_CODEGEN_UNITS RUSTC_WORKSPACE_WRAPPER "${!OVERLAY_@}"
     PATH=$scratch/first-hour/bin:$PATH
     time cargo run -- demo
+    local built
+    built=$(find target/debug/deps -name 'liboverlay_node-*.rlib')
     time cargo test --workspace
+    # The settings of the cache can hide a difference between the two builds.
+    if [ "$(find target/debug/deps -name 'liboverlay_node-*.rlib')" != "$built" ]; then
+        echo "the tests do not share the build of the demo"
+        return 1
+    fi
 }
 
 # Fails if the tests of a crate that uses DataFusion do not reuse the build of the workspace; see crates/server/features.

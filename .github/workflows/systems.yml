@@ -49,3 +49,7 @@ jobs:
       - name: Run the tests
         if: ${{ !cancelled() }}
         run: cargo test --locked --workspace --no-fail-fast
+      - name: Run the long tests
+        if: ${{ !cancelled() }}
+        shell: bash
+        run: tests/long

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::sync::LazyLock;
 
 fn project_dir() -> &'static Path {
@@ -441,5 +442,21 @@ fn libraries_that_disable_tests_or_examples_have_none() {
             let has_example = fences.step_by(2).any(|(_, language)| ["", "rust", "no_run"].contains(&language));
             assert!(!has_example, "remove `doctest = false` from {}", directory.display());
         }
+    }
+}
+
+#[test]
+fn the_readme_command_tests_every_offer_of_the_earlier_systems() {
+    let list = |options: &[&str]| {
+        let output = Command::new(std::env::current_exe().unwrap()).arg("--list").args(options).output().unwrap();
+        String::from_utf8(output.stdout).unwrap()
+    };
+    let all = list(&[]);
+    let ignored = list(&["--ignored"]);
+    for name in include_str!("offers.txt").lines().filter(|line| line.contains("::")) {
+        let line = format!("{name}: test");
+        assert!(all.contains(&line), "offers.txt names {name}, which does not exist");
+        // Other systems lack some features.
+        assert!(!ignored.contains(&line) || !cfg!(target_os = "linux"), "{name} tests an offer, but is ignored");
     }
 }

@@ -147,6 +147,7 @@ impl Drop for SeedGuard {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn every_row_arrives_once_or_its_partition_is_reported_missing() {
     let planner = planner();
     let mut outcomes: BTreeMap<SeedOutcome, usize> = BTreeMap::new();
@@ -161,6 +162,7 @@ async fn every_row_arrives_once_or_its_partition_is_reported_missing() {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn result_is_complete_without_faults() {
     let planner = planner();
     for seed in seeds() {
@@ -251,6 +253,7 @@ async fn naive_reader_duplicates_and_loses_rows() {
 /// With two replicas of every partition, cutting one redundant link in mid-stream loses no row. The naive reader
 /// returns a wrong result for the same history.
 #[tokio::test]
+#[ignore = "long"]
 async fn one_cut_link_loses_no_rows_with_two_replicas() {
     let planner = planner();
     let mut cut_runs = 0;
@@ -345,6 +348,7 @@ fn expected_groups<'a>(rows: impl Iterator<Item = &'a Vec<i64>>) -> Groups {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn groups_count_every_row_once_wherever_they_are_merged() {
     let planner = planner();
     let mut complete = 0;

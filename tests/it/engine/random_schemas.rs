@@ -36,6 +36,7 @@ const OVERFLOWS: [&str; 4] = ["verflow", "out of range", "too large to store", "
 
 /// Set `OVERLAY_SEEDS` to run other seeds.
 #[tokio::test]
+#[ignore = "long"]
 async fn fast_paths_match_the_reference_on_random_schemas() {
     let mut statements = 0;
     let mut with_rows = 0;
@@ -217,6 +218,7 @@ fn table_of(data_type: &DataType) -> StoredTable {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn every_covered_type_is_pruned_filtered_and_aggregated_on_the_fast_paths() {
     for data_type in covered_types() {
         let table = table_of(&data_type);

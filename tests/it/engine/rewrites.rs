@@ -93,6 +93,7 @@ const CONDITIONS: [&str; 20] = [
 ];
 
 #[tokio::test]
+#[ignore = "long"]
 async fn combined_conditions_match_the_reference() {
     let seed = fastrand::u64(..);
     println!("seed {seed}");
@@ -117,6 +118,7 @@ async fn combined_conditions_match_the_reference() {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn rewritten_plans_match_the_reference() {
     let node = network(1, 100);
     let aggregates = "count(*), count(pm), avg(pm), sum(level), min(pm), stddev(pm), corr(pm, level)";
@@ -157,6 +159,7 @@ async fn rewritten_plans_match_the_reference() {
 
 /// The table is large enough for a parallel plan.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn joins_pass_their_keys_to_the_other_leaf() {
     let node = network(2, 3000);
     for (key, rows, in_plan) in [
@@ -193,6 +196,7 @@ pub(super) async fn analyze(node: &SingleNodeFixture, sql: &str) -> String {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn joins_on_tags_are_computed_by_the_scan() {
     let node = network(3, 100);
     let aggregates = "count(*), count(gain), avg(pm * gain), max(owner), covar_pop(pm, gain), count(DISTINCT level)";
@@ -238,6 +242,7 @@ async fn joins_on_tags_are_computed_by_the_scan() {
 
 /// Each table has rows without a partner, and NULL as a key. One site is in two areas.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn small_tables_are_joined_with_each_other_first() {
     // The joins of a smaller table are not reordered.
     let node = network(6, 3100);
@@ -282,6 +287,7 @@ async fn joins_skip_the_zones_of_other_series() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn join_with_too_many_rows_continues_on_the_leader() {
     let node = network(4, 3000);
     for (rows, outcome) in [(65_536, PUSHED_DOWN), (65_537, JOINED_BY_LEADER), (99_000, JOINED_BY_LEADER)] {
@@ -353,6 +359,7 @@ async fn first_rows_of_window_partitions_match_the_reference() {
 
 /// The zones are so long that the first shows whether grouping reduces the rows.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn many_groups_match_the_reference() {
     let node = network_in_zones(6, 3000, 70_000);
     for (keys, aggregates) in [
@@ -370,6 +377,7 @@ async fn many_groups_match_the_reference() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn sharded_groups_match_the_reference() {
     let planner = overlay_planner::session::Planner::new(1 << 29, 3, Default::default()).unwrap();
     let node = network_in_zones(24, 2700, 8192).with_planner(planner);
@@ -429,6 +437,7 @@ async fn bounds_of_zones_give_minimum_and_maximum() {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn windows_over_alternating_values_of_fields_match_the_reference() {
     let node = network_in_zones(9, 400, 8192);
     for key in ["level", "ok, region", "status", "request"] {
@@ -514,6 +523,7 @@ async fn later_pages_match_the_reference() {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn sorts_of_many_rows_match_the_reference() {
     let node = network_in_zones(22, 2700, 8192);
     for (sql, operator) in [
@@ -533,6 +543,7 @@ async fn sorts_of_many_rows_match_the_reference() {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn percentiles_and_distinct_counts_of_many_rows_match_the_reference() {
     let node = network_in_zones(23, 2700, 8192);
     let percentiles = "median(pm), quantile_cont(pm, 0.1), percentile_cont(0.25) WITHIN GROUP (ORDER BY pm DESC), \

@@ -333,6 +333,7 @@ async fn all_scan_paths_return_the_same_rows() {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn cached_plan_reads_the_data_of_the_current_query() {
     let [mut first_node, mut second_node] = [3, 4].map(SingleNodeFixture::new);
     let statements = [
@@ -413,6 +414,7 @@ async fn ordered_rows(node: &SingleNodeFixture, sql: &str, scan_path: ScanPath) 
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn statements_that_differ_in_their_condition_share_a_plan() {
     let conditions = [
         "aqi > 20",

@@ -35,6 +35,7 @@ async fn check(node: &SingleNodeFixture, sql: &str, key_count: usize) -> usize {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn window_frames_match_the_reference() {
     let functions = [
         "avg(abs(concentration))",
@@ -77,6 +78,7 @@ async fn window_frames_match_the_reference() {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn aggregates_match_the_reference() {
     let aggregates = "stddev(aqi), var_pop(raw_concentration), median(concentration), median(aqi), count(*), \
         percentile_cont(0.98) WITHIN GROUP (ORDER BY concentration), mode(category), bool_or(aqi > 50), \
@@ -130,6 +132,7 @@ async fn joins_match_the_reference() {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn long_series_are_reduced_in_parts_and_windows_need_little_memory() {
     let directory = tempfile::tempdir().expect("the temporary directory is writable");
     let root = directory.path().join("generated");

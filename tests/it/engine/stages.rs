@@ -129,6 +129,7 @@ pub(super) async fn explain(node: &SingleNodeFixture, sql: &str) -> String {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn partial_aggregates_match_the_reference() {
     let ingested = IngestedDataset::new(21);
     let nodes = [SingleNodeFixture::new(21), SingleNodeFixture::new(22), ingested.node(1)];
@@ -266,6 +267,7 @@ async fn multiple_distinct_counts_are_pushed_down() {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn top_k_per_zone_matches_the_reference() {
     const COLUMNS: [&str; 8] =
         ["concentration", "aqi", "utc", "site_name", "parameter", "latitude", "category", "full_aqs_id"];
@@ -341,6 +343,7 @@ async fn expression_fails_only_on_selected_rows() {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn result_is_bit_identical_for_any_number_of_nodes() {
     let replicas = json!(2);
     let single_node = Cluster::start(Setup { topology: TestTopology::Embedded, ..Setup::default() }).await;

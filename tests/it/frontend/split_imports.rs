@@ -124,6 +124,7 @@ async fn import(fixture: &Fixture, table: &str, options: &[(&str, &str)], text: 
 
 /// Set `OVERLAY_SEEDS` to run other seeds.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn random_pieces_give_the_table_of_one_import() {
     let fixture = Fixture::start().await;
     for seed in seeds(0..6) {

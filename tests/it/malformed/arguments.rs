@@ -73,6 +73,7 @@ fn every_command_rejects_unknown_arguments() {
 }
 
 #[test]
+#[ignore = "long"]
 fn every_option_rejects_invalid_values() {
     let sandbox = TestSandbox::new("one_host.json");
     for (option, commands, values) in VALUES {
@@ -144,6 +145,7 @@ fn random_argument(rng: &mut Rng) -> OsString {
 }
 
 #[test]
+#[ignore = "long"]
 fn random_arguments_never_hang_or_panic() {
     let mut rng = seeded_rng();
     // There are no nodes and no data, so a command that happens to be valid fails quickly.

@@ -34,6 +34,7 @@ fn make_undecodable(mut bytes: Vec<u8>) -> Vec<u8> {
 
 /// Every node gets undecodable, random and mutated messages. Only A and B also get oversized ones.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn malformed_messages_get_error_status() {
     let mut rng = seeded_rng();
     let cluster = tokio::task::spawn_blocking(TargetCluster::start).await.expect("the cluster starts");
@@ -78,6 +79,7 @@ async fn malformed_messages_get_error_status() {
 
 /// Sends truncated and invalid HTTP/2 traffic. Frame type 0 is DATA.
 #[test]
+#[ignore = "long"]
 fn malformed_connections_do_not_affect_node() {
     let mut rng = seeded_rng();
     let cluster = TargetCluster::start();

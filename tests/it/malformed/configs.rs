@@ -95,6 +95,7 @@ fn check_exit(output: &ProcessOutput, file: &str) -> bool {
 }
 
 #[test]
+#[ignore = "long"]
 fn corrupt_configurations_are_rejected_with_location() {
     let mut rng = seeded_rng();
     let sandbox = TestSandbox::new("one_host.json");

@@ -118,6 +118,7 @@ async fn send_mutated_flight(channel: &Channel, rng: &mut Rng) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn frontends_reject_malformed_requests_with_protocol_codes() {
     let mut rng = seeded_rng();
     let request_count =

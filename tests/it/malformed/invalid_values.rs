@@ -360,6 +360,7 @@ async fn send_invalid_messages(cluster: &TargetCluster) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn invalid_values_get_status_and_forged_announcements_are_refuted() {
     let cluster = tokio::task::spawn_blocking(TargetCluster::start).await.expect("the cluster starts");
     send_invalid_messages(&cluster).await;
@@ -403,6 +404,7 @@ async fn check_refuted(receiver: &str, subject: &str, use_max_incarnation: bool)
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn forged_announcement_raises_incarnation() {
     // Send the forgery to the subject's only neighbor, to a distant node and to the subject itself; then forge the
     // Leader.

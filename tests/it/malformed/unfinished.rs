@@ -37,6 +37,7 @@ async fn unfinished_requests_are_bounded() {
 /// A client that responds to keepalive pings but reads no data is disconnected before the 25 s timeout for silent
 /// connections. A client that keeps reading is unaffected.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn unread_responses_are_bounded() {
     const UNREAD_CALLS: usize = 60;
     const TRIPLED_TABLE_SQL: &str =

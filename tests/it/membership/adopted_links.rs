@@ -92,16 +92,19 @@ async fn check_cut(cut_vertex: &str, isolated_node: &str) {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn c_adopts_link_while_b_is_down() {
     check_cut("B", "C").await;
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn f_adopts_link_while_e_is_down() {
     check_cut("E", "F").await;
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn all_nodes_behind_cut_vertex_find_another_route() {
     let mut cluster = Cluster::start(Setup { topology: TestTopology::FiveNodes, ..Setup::default() }).await;
     let mut lost_dates = cluster.stored_dates("B");
@@ -120,6 +123,7 @@ async fn all_nodes_behind_cut_vertex_find_another_route() {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn restarted_leader_regains_adopted_link() {
     let mut cluster = Cluster::start(Setup::default()).await;
     cluster.kill("B");

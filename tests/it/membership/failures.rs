@@ -89,6 +89,7 @@ async fn wait_until_dead(cluster: &Cluster, id: &str) {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn dead_worker_is_reported_until_it_restarts() {
     let mut cluster = Cluster::start(Setup::default()).await;
     check_complete(&cluster, "before").await;
@@ -206,6 +207,7 @@ async fn restarted_leader_remembers_missing_nodes() {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn member_that_never_started_is_reported() {
     let mut cluster = Cluster::prepare(&Setup::default());
     for id in ids("ABCDE") {

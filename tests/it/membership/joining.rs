@@ -98,6 +98,7 @@ async fn wait_until_settled(cluster: &Cluster, members: usize) -> BTreeMap<NodeI
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn nodes_join_store_their_share_and_leave() {
     let mut cluster = Cluster::start(Setup { replicas: json!(2), days: 24, sites: 8, ..Setup::default() }).await;
     let first = join(&mut cluster, Some("green")).await;

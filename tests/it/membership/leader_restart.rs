@@ -86,6 +86,7 @@ async fn restart_under_load(setup: Setup) {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn leader_restart_moves_no_partitions() {
     restart_under_load(Setup::default()).await;
 }

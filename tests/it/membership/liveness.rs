@@ -33,6 +33,7 @@ async fn killed_node_is_suspected_and_drained_node_has_left() {
 /// F's gossip port is chosen by the operating system, so the other nodes must learn it from F's announcement to probe
 /// it.
 #[tokio::test]
+#[ignore = "long"]
 async fn busy_node_stays_alive_and_keeps_its_partitions() {
     let cluster = Cluster::start_with_overrides(Setup::default(), |config| {
         config["repair_after_s"] = json!(0);

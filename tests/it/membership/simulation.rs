@@ -546,6 +546,7 @@ pub fn seeds(default: std::ops::Range<u64>) -> std::ops::Range<u64> {
 
 /// Results are correct or report their gaps, queries meet their deadlines, and the cluster recovers.
 #[test]
+#[ignore = "long"]
 fn faults_never_cause_wrong_results() {
     let fixture = prepare_fixture();
     let seeds = Mutex::new(seeds(0..50));
@@ -580,6 +581,7 @@ fn faults_never_cause_wrong_results() {
 }
 
 #[test]
+#[ignore = "long"]
 fn same_seed_gives_same_history() {
     let fixture = prepare_fixture();
     let is_reproducible = |seed| {

@@ -64,6 +64,7 @@ pub async fn wait_until_led_by(cluster: &Cluster, leader: &str, nodes: &str) {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn successor_takes_over_without_moving_partitions() {
     let mut cluster = Cluster::start(Setup::default()).await;
     let failover_client = client(&cluster, "ABECDF");
@@ -141,6 +142,7 @@ async fn interrupt_queries(
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn successor_resumes_result() {
     let mut cluster = Cluster::start(Setup::default()).await;
     let failover_client = client(&cluster, "ABECDF");

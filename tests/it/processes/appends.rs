@@ -187,6 +187,7 @@ fn follows_a(runtime: &Runtime, sandbox: &TestSandbox, node: &str) -> bool {
 
 /// `OVERLAY_KILLS` sets the number of kills, at most 900, and `OVERLAY_SEED` their timing.
 #[test]
+#[ignore = "long"]
 fn every_result_is_a_current_version_across_leader_kills() {
     let env_or_default =
         |name: &str, default: u64| std::env::var(name).map_or(default, |value| value.parse().expect("a number"));

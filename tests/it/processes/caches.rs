@@ -34,6 +34,7 @@ fn write_config(sandbox: &TestSandbox, file: &str, root: &str, cache: &str) {
 
 /// The sandbox's cache directory is named `cache`, so messages about it read "the cache cache".
 #[test]
+#[ignore = "long"]
 fn hosts_with_and_without_cache_return_same_rows() {
     let sandbox = new_sandbox();
     let expected = csv_text::select(&sandbox.dataset_dir(), |_| true);
@@ -124,6 +125,7 @@ fn team_without_cache_parses_csv_files() {
 }
 
 #[test]
+#[ignore = "long"]
 fn corrupt_partition_is_reported_until_reingested() {
     let sandbox = new_sandbox();
     let cache = PartitionDir::open(sandbox.path("cache")).unwrap();

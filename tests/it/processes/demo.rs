@@ -102,6 +102,7 @@ fn count_matching_rows(dataset_dir: &Path, from: &str, excluded: &[&str]) -> usi
 
 #[test]
 #[cfg_attr(windows, ignore = "runs the suggested commands with sh")]
+#[cfg_attr(not(windows), ignore = "long")]
 fn demo_output_matches_data_and_suggested_commands_work() {
     let dirs = DemoDirs::new();
     let output = dirs.start(&["--keep"]).wait();
@@ -247,6 +248,7 @@ impl Drop for KeptDemo<'_> {
 
 #[test]
 #[cfg_attr(windows, ignore = "sends SIGINT")]
+#[cfg_attr(not(windows), ignore = "long")]
 fn an_interrupted_demo_leaves_nothing() {
     for (marker, signal) in [
         ("overlay demo: ", Signal::Interrupt),

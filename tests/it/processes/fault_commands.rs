@@ -26,6 +26,7 @@ fn round_trip(sandbox: &TestSandbox, id: &str) -> Option<Duration> {
 }
 
 #[test]
+#[ignore = "long"]
 fn injected_faults_are_reported_and_healed() {
     let sandbox = TestSandbox::with_data_and_config("one_host.json", |config| {
         config["faults"] = json!(true);

@@ -18,6 +18,7 @@ fn rows_except(sandbox: &TestSandbox, dates: &[String]) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "long"]
 fn killed_node_is_reported_with_route_and_dates_and_rejoins() {
     let sandbox = TestSandbox::with_data("one_host.json");
     let up = sandbox.up(&[]);
@@ -76,6 +77,7 @@ fn killed_node_is_reported_with_route_and_dates_and_rejoins() {
 }
 
 #[test]
+#[ignore = "long"]
 fn interrupted_result_does_not_appear_complete() {
     // Keep F from being marked down, however late the queries start.
     let sandbox = TestSandbox::with_data_and_config("one_host.json", |config| {

@@ -64,6 +64,7 @@ async fn write_lines(sandbox: &TestSandbox, lines: &str) {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn rows_on_six_nodes_exclude_history() {
     let sandbox = TestSandbox::with_data_and_config("one_host.json", |config| config["replicas"] = json!(2));
     let base = Oracle::read(&sandbox.dataset_dir()).rows.len() as u64;

@@ -29,6 +29,7 @@ impl Drop for StopOnDrop<'_> {
 }
 
 #[test]
+#[ignore = "long"]
 fn up_without_configuration_starts_a_node_that_keeps_its_data() {
     let sandbox = TestSandbox::new("embedded.json");
     fs::remove_file(sandbox.path("overlay.json")).unwrap();

@@ -13,6 +13,7 @@ use crate::frontend::http::{connect, get, read_response};
 use crate::support::program::{Signal, TestSandbox};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn worker_killed_mid_result_is_an_error_for_every_client() {
     // F must not be declared down before all requests have started, however slow the machine is.
     let slow_probes = json!({ "probe_interval_ms": 10_000, "down_after_ms": 60_000 });

@@ -28,6 +28,7 @@ for attempt in $(seq 200); do grep 'deleted a partition file.*copies' logs/A.log
 
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs a mount namespace")]
+#[cfg_attr(target_os = "linux", ignore = "long")]
 fn full_node_starts_answers_and_frees_space() {
     let unshare = || {
         let mut command = Command::new("unshare");

@@ -72,6 +72,7 @@ fn file_is_queryable_in_an_empty_directory() {
 }
 
 #[test]
+#[ignore = "long"]
 fn imports_append_update_and_replace_rows() {
     // No partition fits in memory, so old partitions are also read from disk after a column is added.
     let sandbox =

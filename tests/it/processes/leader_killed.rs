@@ -29,6 +29,7 @@ fn check_interrupted(output: &ProcessOutput, printed_rows: usize) {
 }
 
 #[test]
+#[ignore = "long"]
 fn killed_leader_causes_resume_or_error_and_restarts_correctly() {
     let sandbox = TestSandbox::with_data("one_host.json");
     let up = sandbox.up(&[]);

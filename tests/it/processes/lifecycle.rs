@@ -240,6 +240,7 @@ fn node_exits_cleanly_on_signal() {
 }
 
 #[test]
+#[ignore = "long"]
 fn csv_files_give_same_results_without_cache() {
     let sandbox = TestSandbox::with_data("one_host.json");
     std::fs::remove_dir_all(sandbox.path("cache")).unwrap();
@@ -258,6 +259,7 @@ fn csv_files_give_same_results_without_cache() {
 }
 
 #[test]
+#[ignore = "long"]
 fn stale_cache_is_rejected_with_file_name() {
     let sandbox = TestSandbox::with_data("one_host.json");
     let file = sandbox.dataset_dir().join("data/20200822/20200822-05.csv");

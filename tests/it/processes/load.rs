@@ -178,6 +178,7 @@ fn system_test_reports_success_failure_and_unreachable_node() {
 }
 
 #[test]
+#[ignore = "long"]
 fn rejected_query_retries_until_timeout() {
     let limits = |config: &mut Value| {
         config["limits"]["concurrent_max"] = json!(1);
@@ -204,6 +205,7 @@ fn rejected_query_retries_until_timeout() {
 }
 
 #[test]
+#[ignore = "long"]
 fn comparison_measures_every_strategy_and_leaves_only_its_page() {
     let sandbox = embedded_sandbox();
     let csv = sandbox.run_expecting(&["query", "PM2.5", "25", "35", "--local", "--format", "csv"], 0, &[]);
@@ -234,6 +236,7 @@ fn comparison_measures_every_strategy_and_leaves_only_its_page() {
 }
 
 #[test]
+#[ignore = "long"]
 fn comparison_fails_if_the_values_of_a_result_differ() {
     let sandbox = TestSandbox::new("embedded.json");
     let arguments = ["bench", "strategies", "encoding", "--sql", "SELECT random()"];

@@ -84,6 +84,7 @@ fn values_after(text: &str, label: &str) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "long"]
 fn query_id_in_the_footer_is_in_every_log() {
     let join = "SELECT count(*) FROM observations a JOIN observations b ON a.utc = b.utc AND a.latitude = b.latitude";
     for (exchange, statement) in [("auto", SCAN), ("mesh", join)] {
@@ -101,6 +102,7 @@ fn query_id_in_the_footer_is_in_every_log() {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn query_above_the_rate_limit_is_counted_and_in_no_log() {
     const BURST: usize = 100;
     let sandbox = TestSandbox::with_data("one_host.json");

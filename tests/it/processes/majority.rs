@@ -7,6 +7,7 @@ use serde_json::json;
 use crate::support::program::{TestSandbox, eventually};
 
 #[test]
+#[ignore = "long"]
 fn minority_writes_only_after_it_is_forced_to_continue() {
     let sandbox = TestSandbox::with_data_and_config("one_host.json", |config| config["replicas"] = json!("all"));
     sandbox.run_expecting(&["up", "--detach"], 0, &[]);

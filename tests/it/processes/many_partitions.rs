@@ -84,6 +84,7 @@ fn timed<T>(step: &str, work: impl FnOnce() -> T) -> T {
 }
 
 #[test]
+#[ignore = "long"]
 fn node_starts_with_ten_years_of_partitions() {
     let sandbox = new_sandbox("embedded.json", 3_650, 1);
     sandbox.run_expecting(&["up", "--detach"], 0, &[]);

@@ -39,6 +39,7 @@ fn host_cache_serves_repeated_query_while_leader_is_paused() {
 
 #[test]
 #[cfg_attr(windows, ignore = "needs the host cache")]
+#[cfg_attr(not(windows), ignore = "long")]
 fn tz_selects_local_days_with_the_host_cache_and_locally() {
     let sandbox = TestSandbox::with_data("one_host.json");
     let _up = sandbox.up(&["--host-cache", "32MiB"]);

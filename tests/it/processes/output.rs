@@ -112,6 +112,7 @@ fn manual_and_completions_cover_commands() {
 }
 
 #[test]
+#[ignore = "long"]
 fn partitions_beyond_memory_limit_are_read_from_disk() {
     let sandbox =
         TestSandbox::with_data_and_config("one_host.json", |config| config["limits"]["data_bytes_max"] = json!(50_000));

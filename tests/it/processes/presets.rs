@@ -10,6 +10,7 @@ const UK_AIR: &str = "Hourly measurement data supplied by UK-air\nSite Name,,Nor
     01/06/2024,24:00:00,51.5,P ugm-3 (UV),No data,,60,V ugm-3\n\nEnd\n";
 
 #[test]
+#[ignore = "long"]
 fn layouts_without_a_sample_are_recognized() {
     let sandbox = TestSandbox::with_data("embedded.json");
     let _up = sandbox.up(&[]);
@@ -83,6 +84,7 @@ fn layouts_without_a_sample_are_recognized() {
 }
 
 #[test]
+#[ignore = "long"]
 fn presets_can_be_forced_edited_and_turned_off() {
     let sandbox = TestSandbox::with_data("embedded.json");
     let _up = sandbox.up(&[]);
@@ -125,6 +127,7 @@ fn presets_can_be_forced_edited_and_turned_off() {
 }
 
 #[test]
+#[ignore = "long"]
 fn views_and_wide_output_on_a_cluster() {
     let sandbox = TestSandbox::with_data("one_host.json");
     let _up = sandbox.up(&[]);
@@ -186,6 +189,7 @@ fn views_and_wide_output_on_a_cluster() {
 }
 
 #[test]
+#[ignore = "long"]
 fn imperfect_files_give_correct_readings() {
     let sandbox = TestSandbox::with_data("embedded.json");
     let _up = sandbox.up(&[]);

@@ -20,6 +20,7 @@ const HOME_READINGS: &str = "SELECT pm25::int FROM air WHERE sensor = 'home' ORD
 const VISITS: &str = "SELECT id, task FROM visits ORDER BY id";
 
 #[tokio::test]
+#[ignore = "long"]
 async fn opens_the_state_of_every_release() {
     for release in releases() {
         let sandbox = copy_of(&release);
@@ -44,6 +45,7 @@ async fn opens_the_state_of_every_release() {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn restores_the_backup_of_every_release() {
     for release in releases() {
         let sandbox = copy_of(&release);

@@ -48,6 +48,7 @@ fn idle_connections_do_not_block_clients() {
 /// 500 MiB.
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "reads /proc")]
+#[cfg_attr(target_os = "linux", ignore = "long")]
 fn node_survives_memory_hungry_statements() {
     const MIB: u64 = 1 << 20;
     let group = MemoryGroup::new(500 * MIB);
@@ -97,6 +98,7 @@ fn node_survives_memory_hungry_statements() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[cfg_attr(not(target_os = "linux"), ignore = "reads /proc")]
+#[cfg_attr(target_os = "linux", ignore = "long")]
 async fn rejected_statements_report_reason_and_free_memory() {
     let sandbox = TestSandbox::with_data_and_config("embedded.json", |config| {
         config["limits"]["memory_bytes_max"] = json!("16MiB");

@@ -35,6 +35,7 @@ fn check_unassigned_days(sandbox: &TestSandbox, arguments: &[&str], expected: &s
 }
 
 #[test]
+#[ignore = "long"]
 fn reports_unassigned_days_only_when_queried() {
     let sandbox =
         TestSandbox::with_data_and_config("one_host.json", |config| config["teams"]["pink"]["to"] = json!("20200823"));

@@ -129,6 +129,7 @@ fn kill(node: Process) {
 }
 
 #[test]
+#[ignore = "long"]
 fn the_first_node_can_die_and_nodes_restart_in_any_order_at_new_addresses() {
     let hosts = [(); 4].map(|()| Host::new());
     let (first, address) = hosts[0].start_member(&[]);

@@ -26,6 +26,7 @@ const OVERHEAD_BYTES: u64 = 160 << 20;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[cfg_attr(not(target_os = "linux"), ignore = "reads /proc")]
+#[cfg_attr(target_os = "linux", ignore = "long")]
 async fn unread_results_are_evicted_for_active_readers() {
     let sandbox = TestSandbox::new("embedded.json");
     sandbox.generate();

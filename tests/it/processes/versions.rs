@@ -87,6 +87,7 @@ impl RangeClient {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn byte_ranges_never_mix_or_outlive_table_versions() {
     let sandbox = TestSandbox::with_data("one_host.json");
     let _up = sandbox.up(&[]);
@@ -138,6 +139,7 @@ async fn byte_ranges_never_mix_or_outlive_table_versions() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn resumes_a_result_only_if_its_tables_are_unchanged() {
     const SITES: usize = 3_000;
     let sandbox = TestSandbox::with_data_and_config("one_host.json", |config| config["replicas"] = json!(2));

@@ -36,6 +36,7 @@ fn check_add(sandbox: &TestSandbox, arguments: &[&str], code: i32, expected_coun
 }
 
 #[test]
+#[ignore = "long"]
 fn add_merges_by_key_and_removes_rows_only_with_replace() {
     let sandbox = new_sandbox("one_host.json");
     let _up = sandbox.up(&[]);
@@ -66,6 +67,7 @@ fn add_merges_by_key_and_removes_rows_only_with_replace() {
 }
 
 #[test]
+#[ignore = "long"]
 fn paused_or_wiped_leader_serves_the_current_data() {
     let sandbox = new_sandbox("one_host.json");
     sandbox.run_expecting(&["up", "--detach"], 0, &[]);

@@ -116,6 +116,7 @@ async fn wait_until_idle(cluster: &Cluster, nodes: &[&str]) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn random_cancellations_leak_no_resources() {
     let seed = std::env::var("OVERLAY_SEED").ok().and_then(|text| text.parse().ok()).unwrap_or(5);
     println!("OVERLAY_SEED={seed}");
@@ -181,6 +182,7 @@ async fn cancel_reaches_waiting_remote_scans() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn killed_and_draining_nodes_leak_no_resources() {
     let limits = json!({ "threads": 1, "idle_s": 1, "result_ttl_s": 1 });
     let mut cluster = Cluster::start(Setup { topology: TestTopology::FiveNodes, limits, ..Setup::default() }).await;

@@ -255,6 +255,7 @@ async fn read_without_acknowledging(cluster: &Cluster, spec: &QuerySpec) {
 /// One team keeps the result store full by never acknowledging its large results. Another team still receives all of
 /// its small results.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn unacknowledged_results_do_not_starve_another_team() {
     const STORE_BYTES: u64 = 400 << 10;
     const QUERIES: usize = 200;

@@ -202,6 +202,7 @@ async fn check_all_corruptions(topology: TestTopology, node_id: &str) {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn detects_corruption_on_worker() {
     check_all_corruptions(TestTopology::SixNodes, "F").await;
 }

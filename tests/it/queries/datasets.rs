@@ -63,6 +63,7 @@ fn expected_rows(oracle: &Oracle) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn each_dataset_is_queried_by_its_table_name() {
     let mut cluster = Cluster::prepare(&Setup::default());
     let root = cluster.dir().join("other");

@@ -142,6 +142,7 @@ async fn concurrent_identical_queries_execute_once() {
 
 #[tokio::test]
 #[cfg_attr(windows, ignore = "needs the host cache")]
+#[cfg_attr(not(windows), ignore = "long")]
 async fn different_statement_reuses_cached_scan() {
     for (columns, group_by) in [("utc, aqi", ""), ("parameter, avg(aqi)", "GROUP BY 1")] {
         // Use a new cluster. Nodes cache a scan after responding, which could happen after the cache was cleared.

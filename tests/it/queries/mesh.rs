@@ -61,6 +61,7 @@ async fn wait_for_sessions(cluster: &Cluster, nodes: &str, expected: u64) {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn returns_the_rows_of_the_tree() {
     let mesh = start_replicated().await;
     let tree = start("tree", Setup::default()).await;
@@ -106,6 +107,7 @@ async fn returns_the_rows_of_the_tree() {
 
 /// The rows are compared first, so that a missing guard shows its consequence.
 #[tokio::test]
+#[ignore = "long"]
 async fn plans_that_would_be_wrong_use_the_tree() {
     let mesh = start_replicated().await;
     let tree = start("tree", Setup::default()).await;
@@ -145,6 +147,7 @@ async fn plans_that_would_be_wrong_use_the_tree() {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn auto_runs_a_join_that_no_single_node_can_hold() {
     let setup = || Setup { limits: json!({ "memory_bytes_max": "12MiB" }), sites: 700, ..Setup::default() };
     let auto = start("auto", setup()).await;
@@ -187,6 +190,7 @@ async fn members_that_cannot_connect_use_the_tree() {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn a_worker_lost_before_the_first_row_is_left_out() {
     let mut cluster = start_replicated().await;
     let expected = cluster.query(sql(JOIN)).await.unwrap().rows;
@@ -212,6 +216,7 @@ async fn a_worker_lost_before_the_first_row_is_left_out() {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn a_worker_lost_after_the_first_row_fails_the_statement() {
     let mut cluster = start_replicated().await;
     let client = cluster.client();
@@ -229,6 +234,7 @@ async fn a_worker_lost_after_the_first_row_fails_the_statement() {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn workers_bill_the_team_and_stop_with_the_statement() {
     let mut cluster = start_replicated().await;
     let endless = |time_left| QuerySpec { team: Some("pink".into()), time_left: Some(time_left), ..sql(ENDLESS) };

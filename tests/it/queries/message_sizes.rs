@@ -146,6 +146,7 @@ fn add_long_names(root: &Path, rng: &mut Rng) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn long_strings_reach_client_with_default_limits() {
     let seed = std::env::var("OVERLAY_SEED").ok().map(|seed| seed.parse().expect("a number"));
     let seed = seed.unwrap_or_else(|| fastrand::u64(..));

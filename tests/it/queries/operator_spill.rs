@@ -69,6 +69,7 @@ async fn assert_fails(cluster: &Cluster, statement: &str, reason: Reason, text: 
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn concurrent_statements_spill_and_return_the_same_rows() {
     let unlimited = start(TestTopology::Embedded, json!({})).await;
     let without_disk = start(TestTopology::Embedded, json!({ "memory_bytes_max": MEMORY, "spill_bytes_max": 0 })).await;
@@ -121,6 +122,7 @@ async fn sorts_a_column_with_few_nulls() {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn reports_what_fits_neither_in_memory_nor_on_disk() {
     let cluster = start(TestTopology::Embedded, json!({ "memory_bytes_max": MEMORY, "spill_bytes_max": "1MiB" })).await;
     assert_fails(&cluster, SORT, Reason::SpillFull, "limits.spill_bytes_max").await;
@@ -138,6 +140,7 @@ async fn reports_what_fits_neither_in_memory_nor_on_disk() {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn cancellation_and_restart_remove_the_files() {
     let mut cluster = start(TestTopology::Embedded, json!({ "memory_bytes_max": MEMORY })).await;
     let endless = "SELECT aqi * n FROM generate_series(1, 10000) AS s(n), observations ORDER BY 1";

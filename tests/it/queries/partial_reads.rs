@@ -51,6 +51,7 @@ async fn stalled_results_do_not_block_other_streams() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn stalled_scans_do_not_block_other_streams() {
     tokio::time::timeout(TIMEOUT, check_stalled_scans()).await.expect("the test does not hang");
 }

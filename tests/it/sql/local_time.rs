@@ -40,6 +40,7 @@ async fn local_day_reads_two_partitions() {
 /// The engine rewrites filters on local time to ranges of `utc`, while the reference path evaluates them as written.
 /// Havana is included because its daylight-saving transitions skip and repeat midnight.
 #[tokio::test]
+#[ignore = "long"]
 async fn ranges_select_the_same_rows_as_the_filter() {
     for day in ["2020-03-08", "2020-11-01"] {
         let mut node = node_around_transition(&day.replace('-', ""));

@@ -21,6 +21,7 @@ const ENDLESS_STATEMENTS: [&str; 3] = [
 
 /// The metric `cpu_slots_busy` is the number of time slices in use.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn endless_statements_do_not_block_other_queries() {
     let limits = json!({ "threads": 2 });
     let cluster =

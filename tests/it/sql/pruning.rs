@@ -68,6 +68,7 @@ fn random_condition(rng: &mut Rng, operand: &str, constants: &[String]) -> Strin
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn where_selects_the_same_rows_as_filter() {
     let seed = std::env::var("OVERLAY_SEED").ok().and_then(|text| text.parse().ok()).unwrap_or(1);
     println!("OVERLAY_SEED={seed}");

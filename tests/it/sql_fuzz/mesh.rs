@@ -25,6 +25,7 @@ use crate::support::stored_table::StoredTable;
 const STATEMENTS_PER_KILL: u64 = 41;
 
 #[test]
+#[ignore = "long"]
 fn results_are_the_same_on_the_mesh() {
     let report = check(&Vec::from_iter(0..80));
     report.print_and_assert();

@@ -168,6 +168,7 @@ fn compare_with_oracles(schemas: Schemas, seeds: &[u64], time_series_period: u64
 }
 
 #[test]
+#[ignore = "long"]
 fn results_are_independent_of_rules_and_distribution() {
     let report = run_checks(Schemas::Observations, &Vec::from_iter(0..150), false);
     report.print_and_assert();
@@ -175,6 +176,7 @@ fn results_are_independent_of_rules_and_distribution() {
 }
 
 #[test]
+#[ignore = "long"]
 fn results_on_random_schemas_are_independent_of_rules_and_distribution() {
     let report = run_checks(Schemas::Random, &Vec::from_iter((0..120).step_by(5)), false);
     report.print_and_assert();

@@ -32,6 +32,7 @@ fn test_data_digest() -> String {
 }
 
 #[test]
+#[ignore = "long"]
 fn results_match_stored_duckdb_results() {
     let engine = EngineUnderTest::new(&days());
     let stored = std::fs::read_to_string(expected_path()).expect("expected.txt is in the repository");

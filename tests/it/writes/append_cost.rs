@@ -87,6 +87,7 @@ const TABLE: &str = "restoring_fire";
 ///   the commit in both copies of its journal.
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "reads /proc")]
+#[cfg_attr(target_os = "linux", ignore = "long")]
 fn append_to_a_large_table_costs_at_most_64_kib_per_node() {
     let template = template_cluster();
     let state_dir = tempfile::tempdir().unwrap();

@@ -169,6 +169,7 @@ fn a_version_with_fewer_columns_shares_the_compacted_partitions() {
 }
 
 #[test]
+#[ignore = "long"]
 fn random_writes_to_a_compacted_table_match_a_model() {
     for seed in 0..4 {
         println!("seed {seed}");
@@ -230,6 +231,7 @@ fn rows_of_a_compacted_partition_expire() {
 }
 
 #[test]
+#[ignore = "long"]
 fn sides_merge_after_one_has_compacted() {
     for has_key in [true, false] {
         let mut cluster = ScriptedCluster::start(&["a", "b"], "available");
@@ -281,6 +283,7 @@ fn different_corrections_of_a_compacted_row_are_a_conflict() {
 }
 
 #[test]
+#[ignore = "long"]
 fn compaction_continues_after_the_leader_fails_in_the_middle() {
     let mut cluster = ScriptedCluster::start(&["a", "b", "c"], "majority");
     let mut model = Model::create(&mut cluster, true);
@@ -358,6 +361,7 @@ fn teams_keep_their_days_and_a_missing_partition_names_its_first_and_last() {
 }
 
 #[test]
+#[ignore = "long"]
 fn an_old_month_in_arrival_order_is_cut_by_series() {
     const SERIES: i64 = 1000;
     let column = |name, data_type, role| ColumnDef { nullable: false, ..ColumnDef::new(name, data_type, role) };

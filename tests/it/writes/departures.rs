@@ -69,6 +69,7 @@ fn cut_off_and_write(world: WriteSimulation, observer: &str, state: JoinState) {
 }
 
 #[test]
+#[ignore = "long"]
 fn node_that_is_cut_off_as_it_is_removed_loses_no_write() {
     let template = template_cluster();
     let state = state_dir();
@@ -77,6 +78,7 @@ fn node_that_is_cut_off_as_it_is_removed_loses_no_write() {
 }
 
 #[test]
+#[ignore = "long"]
 fn node_that_is_cut_off_during_its_handover_loses_no_write() {
     let template = template_cluster();
     let state = state_dir();

@@ -205,6 +205,7 @@ impl Damage {
 }
 
 #[test]
+#[ignore = "long"]
 fn damage_to_any_one_state_file_is_repaired() {
     for hosts in [&["a"][..], &["a", "b", "c"]] {
         let mut world = World::start(hosts);
@@ -230,6 +231,7 @@ fn damage_to_any_one_state_file_is_repaired() {
 }
 
 #[test]
+#[ignore = "long"]
 fn single_node_keeps_the_files_of_a_lost_or_outdated_catalog() {
     let mut world = World::start(&["a"]);
     for (table, damage) in [("deleted", Damage::Delete), ("flipped", Damage::FlipBit)] {
@@ -304,6 +306,7 @@ fn one_full_disk_does_not_stop_writes() {
 }
 
 #[test]
+#[ignore = "long"]
 fn superseded_files_are_bounded_while_a_member_is_dead() {
     for hosts in [&["a", "b"][..], &["a", "b", "c"]] {
         let mut world = World::start(hosts);

@@ -179,6 +179,7 @@ async fn imports_changes_and_removes_table_in_running_cluster() {
 
 /// An acknowledged write survives the loss of the Leader that accepted it, and of any other node.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn imported_table_survives_loss_of_leader() {
     let mut cluster = Cluster::start(Setup { replicas: json!(2), ..Setup::default() }).await;
     let cluster_client = client(&cluster, "ABECDF");
@@ -201,6 +202,7 @@ async fn imported_table_survives_loss_of_leader() {
 
 /// A writer keeps replacing a table with one of two sets of rows. Each result must match exactly one of the sets.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn result_never_mixes_versions() {
     let cluster = Cluster::start(Setup { replicas: json!(2), ..Setup::default() }).await;
     let cluster_client = cluster.client();
@@ -375,6 +377,7 @@ async fn write_gets_all_its_replicas_while_a_member_is_down() {
 
 /// The first attempt of each write is committed, but its response never reaches the client.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn retry_at_the_next_leader_returns_the_original_outcome() {
     let mut cluster = Cluster::start(Setup { replicas: json!(2), ..Setup::default() }).await;
     let cluster_client = client(&cluster, "ABECDF");
@@ -419,6 +422,7 @@ async fn exported_files_are_byte_identical() {
 /// Each version adds a day. No result may be older than the version that was acknowledged when its query started.
 #[tokio::test(flavor = "multi_thread")]
 #[cfg_attr(windows, ignore = "needs the host cache")]
+#[cfg_attr(not(windows), ignore = "long")]
 async fn host_cache_never_returns_stale_version() {
     let cluster = crate::queries::host_cache::start_with_host_cache().await;
     let cache = overlay_node::query::host_cache::open(&crate::support::cluster::parse_config(&cluster.config_json))

@@ -72,6 +72,7 @@ fn check(cluster: &mut LiveCluster, model: &BTreeMap<Key, Fields>, step: i64, la
 }
 
 #[test]
+#[ignore = "long"]
 fn late_rows_match_a_model_across_flushes_and_a_restart() {
     for seed in 0..3 {
         println!("seed {seed}");

@@ -34,6 +34,7 @@ fn restart(cluster: &mut LiveCluster, host: &str) {
 }
 
 #[test]
+#[ignore = "long"]
 fn rows_are_visible_at_once_and_flushed_by_age() {
     let mut cluster = LiveCluster::start(&["a"], 0);
     // Enough writes for two tiers of runs.
@@ -229,6 +230,7 @@ fn log_of_five_members_survives_two_failures() {
 }
 
 #[test]
+#[ignore = "long"]
 fn unreachable_log_is_reported_until_a_copy_returns() {
     let mut cluster = LiveCluster::start(&["a", "b", "c", "d", "e", "f", "g"], 0);
     cluster.write("d", &[("t,s=x v=1i", 0), ("t,s=y v=1i", 0), ("t,s=z v=1i", 0)]);

@@ -231,6 +231,7 @@ fn run_seed(seed: u64, hosts: &'static [&'static str], has_damage: bool) -> usiz
 }
 
 #[test]
+#[ignore = "long"]
 fn no_fault_loses_or_duplicates_an_acknowledged_point() {
     run_seeds(0..8, |seed, totals| {
         let acknowledged = run_seed(seed, &HOSTS[..[3, 3, 2, 1][seed as usize % 4]], false);
@@ -239,6 +240,7 @@ fn no_fault_loses_or_duplicates_an_acknowledged_point() {
 }
 
 #[test]
+#[ignore = "long"]
 fn no_fault_of_a_log_loses_a_point_unmarked_or_while_a_copy_is_intact() {
     run_seeds(0..4, |seed, totals| {
         let acknowledged = run_seed(seed, &HOSTS[..[3, 5, 2, 1][seed as usize % 4]], true);

@@ -223,6 +223,7 @@ fn run_seed(uploads: &Path, seed: u64, totals: &Arc<Mutex<SimulationCounters>>) 
 }
 
 #[test]
+#[ignore = "long"]
 fn no_fault_loses_a_majority_write() {
     let uploads = tempfile::tempdir().unwrap();
     run_seeds(0..10, |seed, totals| run_seed(uploads.path(), seed, totals));

@@ -171,11 +171,13 @@ async fn check_results_have_one_version(topology: TestTopology) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn results_have_one_version_while_team_reloads() {
     check_results_have_one_version(TestTopology::SixNodes).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn results_have_one_version_while_single_node_reloads() {
     check_results_have_one_version(TestTopology::Embedded).await;
 }

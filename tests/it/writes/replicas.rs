@@ -137,6 +137,7 @@ async fn cluster_restarts_from_replicas_without_dataset() {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn corrupt_replicas_are_detected_and_repaired_at_start() {
     let mut cluster = start_cluster(json!({ "threads": 1 })).await;
     wait_until_replicated(&cluster, "BCDEF").await;
@@ -155,6 +156,7 @@ async fn corrupt_replicas_are_detected_and_repaired_at_start() {
 /// D restarts without the dataset's files, and the dataset is then reingested. D's outdated partition list must not
 /// conflict with the new lists of the other nodes.
 #[tokio::test]
+#[ignore = "long"]
 async fn node_without_dataset_adopts_reingested_partitions() {
     let mut cluster = start_cluster(json!({ "threads": 1 })).await;
     wait_until_replicated(&cluster, "BCDEF").await;

@@ -623,12 +623,14 @@ pub fn template_cluster() -> Cluster {
 }
 
 #[test]
+#[ignore = "long"]
 fn no_fault_loses_an_acknowledged_write() {
     let template = template_cluster();
     run_seeds(0..6, |seed, totals| run_seed(&template, SimulatedTable::Observations, seed, totals));
 }
 
 #[test]
+#[ignore = "long"]
 fn no_fault_loses_a_write_to_a_random_schema() {
     let template = template_cluster();
     run_seeds(2..6, |seed, totals| run_seed(&template, SimulatedTable::random(seed), seed, totals));
@@ -636,6 +638,7 @@ fn no_fault_loses_a_write_to_a_random_schema() {
 
 /// In this seed, the joined node writes alone during a split, and its catalog reaches the Leader during its handover.
 #[test]
+#[ignore = "long"]
 fn leaving_node_hands_over_what_it_wrote_alone() {
     let template = template_cluster();
     run_seeds(41..42, |seed, totals| run_seed(&template, SimulatedTable::random(seed), seed, totals));
@@ -663,6 +666,7 @@ pub fn run_seeds(default_seeds: Range<u64>, run_seed: impl Fn(u64, &Arc<Mutex<Si
 /// One side of a long network split removes a table, while the other appends to it. The replicas must survive the
 /// split, and may be deleted only after all members have acknowledged a removal.
 #[test]
+#[ignore = "long"]
 fn replicas_are_deleted_only_after_every_member_acknowledged_the_removal() {
     let template = template_cluster();
     let state = state_dir();

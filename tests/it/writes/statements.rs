@@ -83,6 +83,7 @@ fn log_restores_neither_deleted_rows_nor_dropped_columns() {
 }
 
 #[test]
+#[ignore = "long"]
 fn missing_log_or_partition_rejects_the_statement() {
     let mut cluster =
         LiveCluster::start_with(&["a", "b", "c", "d", "e", "f", "g"], 0, |json| json["repair_after_s"] = 3600.into());
@@ -214,6 +215,7 @@ fn run_seed(seed: u64) -> usize {
 }
 
 #[test]
+#[ignore = "long"]
 fn no_fault_repeats_a_statement_or_loses_a_concurrent_point() {
     run_seeds(0..2, |seed, totals| {
         let acknowledged = run_seed(seed);

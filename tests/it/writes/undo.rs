@@ -54,6 +54,7 @@ fn stored_rows(cluster: &mut ScriptedCluster, table: &str) -> Rows {
 }
 
 #[test]
+#[ignore = "long"]
 fn random_undos_match_a_model_across_compaction() {
     for (seed, has_key) in [(1, true), (2, false)] {
         println!("seed {seed}");
