@@ -64,13 +64,6 @@ impl Publication {
         })
     }
 
-    /// Returns whether visitors would learn a position or a name from this page that `other` hides.
-    pub(crate) fn shows_more_than(&self, other: &Publication) -> bool {
-        self.grid_m < other.grid_m
-            || (self.shows_names && !other.shows_names)
-            || self.site_names.keys().any(|site| !other.site_names.contains_key(site))
-    }
-
     /// Returns the centre of the cell that contains a position, in degrees north and east.
     ///
     /// The grid is fixed, because the mean of repeated random offsets would reveal the position.

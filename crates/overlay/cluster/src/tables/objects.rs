@@ -25,31 +25,49 @@ use crate::publications::Publication;
 pub trait Object: Serialize + DeserializeOwned {
     /// Precedes the name of the object in the name of its entry.
     const PREFIX: &'static str;
+
+    /// Combines the changes of two sides of a network split. `None` is a removal. By default, the later change wins.
+    fn merge(_earlier: Option<Self>, later: Option<Self>) -> Option<Self> {
+        later
+    }
 }
 
 impl Object for Network {
     const PREFIX: &'static str = NETWORK_PREFIX;
+
+    /// Keeps only the tables of both sides. A table outside the network has its private sites in edits of its own.
+    fn merge(earlier: Option<Network>, later: Option<Network>) -> Option<Network> {
+        let mut network = later?;
+        network.added.retain(|table| earlier.as_ref().is_some_and(|earlier| earlier.contains(table)));
+        network.into_record()
+    }
 }
 
 impl Object for Publication {
     const PREFIX: &'static str = PUBLICATION_PREFIX;
+
+    /// Shows no page, position or name that either side hides.
+    fn merge(earlier: Option<Publication>, later: Option<Publication>) -> Option<Publication> {
+        let earlier = earlier?;
+        let mut page = later?;
+        page.grid_m = page.grid_m.max(earlier.grid_m);
+        page.shows_names &= earlier.shows_names;
+        page.site_names.retain(|site, _| earlier.site_names.contains_key(site));
+        Some(page)
+    }
 }
 
 impl TableCatalog {
-    /// Returns an object, from the entry that [`Self::object_entry`] chooses.
+    /// Returns an object. If several sides of a network split have changed it, they are [merged](Object::merge).
     pub fn object<T: Object>(&self, name: &str) -> Option<T> {
-        document(self.object_entry(&format!("{}{name}", T::PREFIX))?)
+        let mut sides = Vec::from_iter(self.entries(&format!("{}{name}", T::PREFIX)));
+        sides.sort_by_key(|side| side.changed_at);
+        sides.into_iter().map(|side| document(side)).reduce(T::merge)?
     }
 
-    /// Returns the entry of an object, which may be a tombstone. If several sides of a network split have changed it,
-    /// the latest change wins, unless it would publish something that another side hides.
+    /// Returns the entry with the latest change of an object, even during a conflict. It may be a tombstone.
     pub fn object_entry(&self, entry_name: &str) -> Option<&TableEntry> {
-        let sides = self.entries(entry_name);
-        if let [only] = sides {
-            return Some(only);
-        }
-        let is_strictest = |side: &TableEntry| !sides.iter().any(|other| publishes_more(entry_name, side, other));
-        sides.iter().map(Arc::as_ref).max_by_key(|side| (is_strictest(side), side.changed_at))
+        self.entries(entry_name).iter().map(Arc::as_ref).max_by_key(|side| side.changed_at)
     }
 
     /// Returns all objects of a kind, ordered by name.
@@ -75,8 +93,14 @@ impl TableCatalog {
         self.replace_object(&name, schema.map_err(|error| TableError::LimitExceeded(error.0))?, author)
     }
 
-    /// Proposes to end the conflict of an object's entry in favour of the change that [`Self::object_entry`] chooses.
+    /// Proposes to end the conflict of an object's entry with the object that [`Self::object`] returns.
     pub fn resolve_object(&self, entry_name: &str, author: &Author) -> Result<Proposal, TableError> {
+        if let Some(name) = entry_name.strip_prefix(Network::PREFIX) {
+            return self.put_object(name, self.object::<Network>(name).as_ref(), author);
+        }
+        if let Some(name) = entry_name.strip_prefix(Publication::PREFIX) {
+            return self.put_object(name, self.object::<Publication>(name).as_ref(), author);
+        }
         self.replace_object(entry_name, self.object_entry(entry_name).and_then(TableEntry::view).cloned(), author)
     }
 
@@ -95,20 +119,6 @@ impl TableCatalog {
 /// Returns the object that an entry stores, or `None` for a tombstone or an object of another kind.
 pub(super) fn document<T: Object>(entry: &TableEntry) -> Option<T> {
     T::deserialize(entry.view()?.view.as_ref()?.document.as_ref()?).ok()
-}
-
-/// Returns whether visitors would see something with one `side` of an object that they would not with the `other`.
-fn publishes_more(entry_name: &str, side: &TableEntry, other: &TableEntry) -> bool {
-    if entry_name.starts_with(PUBLICATION_PREFIX) {
-        let Some(page) = document::<Publication>(side) else { return false };
-        return document(other).is_none_or(|other| page.shows_more_than(&other));
-    }
-    if entry_name.starts_with(NETWORK_PREFIX) {
-        // A table that has left the network keeps its private sites in edits that the network's page does not read.
-        let added = |entry| document::<Network>(entry).map(|network| network.added).unwrap_or_default();
-        return added(side).iter().any(|table| !added(other).contains(table));
-    }
-    false
 }
 
 #[cfg(test)]
@@ -163,14 +173,12 @@ mod tests {
             Publication { shows_names: true, site_names, ..Publication::current_or_default(Vec::new(), "air") };
         let [earlier, later] = ["one", "two"].map(|title| Publication { title: title.to_owned(), ..before.clone() });
         assert_eq!(after_split(&before, Some(&earlier), Some(&later)).as_ref(), Some(&later));
-        for stricter in [
-            None,
-            Some(Publication { grid_m: 2000, ..before.clone() }),
-            Some(Publication { shows_names: false, ..before.clone() }),
-            Some(Publication { site_names: [].into(), ..before.clone() }),
-        ] {
-            assert_eq!(after_split(&before, stricter.as_ref(), Some(&later)), stricter);
-        }
+        assert_eq!(after_split(&before, None, Some(&later)), None);
+        let coarser = Publication { grid_m: 2000, ..before.clone() };
+        let nameless = Publication { shows_names: false, site_names: [].into(), ..before.clone() };
+        let both = Some(Publication { grid_m: 2000, ..nameless.clone() });
+        assert_eq!(after_split(&before, Some(&coarser), Some(&nameless)), both);
+        assert_eq!(after_split(&before, Some(&nameless), Some(&coarser)), both);
     }
 
     #[test]
@@ -178,8 +186,9 @@ mod tests {
         let before = Network { added: vec!["old".to_owned(), "lent".to_owned()], ..Network::alone("air") };
         let mut later = before.clone();
         later.rules.chosen = Some(Jurisdiction::Eu);
-        let smaller = Network { added: vec!["old".to_owned()], ..before.clone() };
         assert_eq!(after_split(&before, Some(&before), Some(&later)).as_ref(), Some(&later));
-        assert_eq!(after_split(&before, Some(&smaller), Some(&later)), Some(smaller));
+        later.added.retain(|table| table != "old");
+        let earlier = Network { added: vec!["old".to_owned()], ..before.clone() };
+        assert_eq!(after_split(&before, Some(&earlier), Some(&later)), Some(Network { added: Vec::new(), ..later }));
     }
 }
