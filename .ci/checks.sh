@@ -314,8 +314,10 @@ readme_command() {
 }
 
 rust_tests() {
-    readme_command cargo test --workspace
+    local code=0
+    bash .ci/run readme_command cargo test --workspace || code=$?
     isolated tests/long
+    return "$code"
 }
 
 # Runs the README's commands as a newcomer does: outside the cache, which has other settings, and without a usable Node.js.

@@ -210,8 +210,10 @@ fn configured_table_is_listed_appended_to_exported_and_removed() {
     run(&sandbox, "table export observations -o backup", 0, &[]);
     run(&sandbox, "table remove observations", 0, &[]);
     sandbox.run_expecting(&["sql", "SELECT count(*) FROM observations"], 2, &["does not exist"]);
-    run(&sandbox, "import backup", 0, &[]);
+    run(&sandbox, "import backup --tag copy --tag fire", 0, &[]);
     assert_eq!(count("backup"), before + 1);
+    assert!(run(&sandbox, "table list --tag copy --tag fire", 0, &[]).contains("backup"));
+    assert!(!run(&sandbox, "table list --tag copy --tag raw", 0, &[]).contains("backup"));
 }
 
 #[test]

@@ -284,3 +284,20 @@ fn stale_cache_is_rejected_with_file_name() {
     );
     up.terminate().assert_exit(0, &[]);
 }
+
+#[test]
+fn flags_override_the_configuration() {
+    let sandbox = TestSandbox::with_config("embedded.json", |config| config["dataset"]["root"] = "absent".into());
+    sandbox.generate();
+    let flags = "--dataset-root data-set --forwarding-strategy capacity --async-forwarding=false \
+                 --fairness-strategy hybrid --chunking-strategy query_based --chunk-size 30 --result-ttl 7";
+    let _up = sandbox.up(&Vec::from_iter(flags.split(' ')));
+    let metrics: Value =
+        serde_json::from_str(&sandbox.run_expecting(&["metrics", "--format", "json"], 0, &[])).unwrap();
+    assert_eq!(metrics["forwarding_strategy"], "capacity");
+    assert_eq!(metrics["async_forwarding"], false);
+    assert_eq!(metrics["fairness_strategy"], "hybrid");
+    // A chunk is a tenth of the limit, but no smaller than the base size.
+    sandbox.run_expecting(&["query", "--limit", "1000", "-v"], 0, &["10 × 100 rows"]);
+    sandbox.run_expecting(&["query", "--limit", "90", "-v"], 0, &["3 × 30 rows"]);
+}

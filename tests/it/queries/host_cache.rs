@@ -182,3 +182,18 @@ async fn cached_result_of_a_minority_is_marked_as_stale() {
     let failure = cluster.query(QuerySpec { require_current: true, ..spec }).await.err();
     assert_eq!(failure.map(|failure| failure.reason_code()), Some("NO_MAJORITY"));
 }
+
+#[tokio::test]
+#[cfg_attr(windows, ignore = "needs the host cache")]
+async fn cached_result_expires() {
+    let settings = json!({ "bytes_max": "64MiB", "ttl_ms": 1000 });
+    let cluster = Cluster::start_with_overrides(Setup::default(), |config| config["host_cache"] = settings).await;
+    let spec = sql("SELECT max(aqi) FROM observations");
+    for is_cached in [true, false] {
+        wait_until(&format!("the result is cached: {is_cached}"), async || {
+            let footer = run_query(&cluster, &spec).await.footer;
+            if footer.is_cached == is_cached { Ok(()) } else { Err(format!("{footer:?}")) }
+        })
+        .await;
+    }
+}

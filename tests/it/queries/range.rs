@@ -122,13 +122,11 @@ async fn parallel_async_matches_oracle() {
 }
 
 #[tokio::test]
-#[ignore = "long"]
 async fn parallel_blocking_matches_oracle() {
     check_all_combinations("parallel", false).await;
 }
 
 #[tokio::test]
-#[ignore = "long"]
 async fn capacity_async_matches_oracle() {
     check_all_combinations("capacity", true).await;
 }
