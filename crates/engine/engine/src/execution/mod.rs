@@ -10,6 +10,7 @@
 //! - [`result_reservations`] delays queries until the result store has space for their estimated results.
 //! - [`unary_operator`] has the methods that operators with one input share, and [`aggregate_stages`] inspects
 //!   aggregates.
+//! - [`stream_adapter`] presents streams as operators.
 //! - [`packed_sort`] sorts many rows, and [`value_sets`] computes their percentiles and distinct counts.
 //! - [`ranked_rows`] finds the first rows of the partitions of a window.
 //! - [`hash_join`] joins many rows without repartitioning them.
@@ -26,6 +27,7 @@ pub mod packed_sort;
 pub mod ranked_rows;
 pub mod result_reservations;
 pub mod scheduled_plan;
+pub mod stream_adapter;
 pub mod unary_operator;
 pub mod value_sets;
 pub mod window_memory;

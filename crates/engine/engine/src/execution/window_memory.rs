@@ -27,12 +27,11 @@ use overlay_columnar::array_size::batch_bytes;
 use parking_lot::Mutex;
 
 use crate::batches::split_into_batches;
+use crate::execution::stream_adapter::{Batches, from_streams};
 use crate::execution::unary_operator::unary_operator;
 
 /// The size of a function's result for one row: a string view, or a wide number.
 const RESULT_BYTES: usize = 16;
-
-type Batches = BoxStream<'static, Result<RecordBatch>>;
 
 /// Makes an operator of an optimized plan reserve its memory, if it is a window. The result rows are unchanged.
 pub fn with_window_reservation(plan: Arc<dyn ExecutionPlan>) -> Transformed<Arc<dyn ExecutionPlan>> {
@@ -89,8 +88,10 @@ impl ExecutionPlan for WindowExec {
         let metrics = BaselineMetrics::new(&self.metrics, partition);
         let compute_time = metrics.elapsed_compute().clone();
         let run = move |rows: Batches| -> Result<_> {
-            let properties = Arc::clone(window.children()[0].properties());
-            let source = Arc::new(StreamExec { rows: Mutex::new(Some(rows)), properties });
+            let rows = Mutex::new(Some(rows));
+            let source = from_streams(window.children()[0].properties(), move |_| {
+                rows.lock().take().ok_or_else(|| internal_datafusion_err!("a window read its input twice"))
+            });
             let copy = replace_children_if_necessary(Arc::clone(&window), vec![source])?;
             let compute_time = compute_time.clone();
             let mut recorded_nanos = 0;
@@ -226,52 +227,4 @@ fn last_partition_start(
     };
     let partitions = arrow::compute::partition(&keys.iter().map(evaluate).collect::<Result<Vec<_>>>()?)?;
     Ok(partitions.ranges().last().and_then(|rows| rows.start.checked_sub(1)))
-}
-
-/// Stands in for the input of a window operator, for one execution.
-struct StreamExec {
-    rows: Mutex<Option<Batches>>,
-    properties: Arc<PlanProperties>,
-}
-
-impl fmt::Debug for StreamExec {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.name())
-    }
-}
-
-impl DisplayAs for StreamExec {
-    fn fmt_as(&self, _: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.name())
-    }
-}
-
-impl ExecutionPlan for StreamExec {
-    fn name(&self) -> &str {
-        "StreamExec"
-    }
-
-    fn properties(&self) -> &Arc<PlanProperties> {
-        &self.properties
-    }
-
-    fn children(&self) -> Vec<&Arc<dyn ExecutionPlan>> {
-        Vec::new()
-    }
-
-    fn apply_expressions(
-        &self,
-        _: &mut dyn FnMut(&Arc<dyn PhysicalExpr>) -> Result<TreeNodeRecursion>,
-    ) -> Result<TreeNodeRecursion> {
-        Ok(TreeNodeRecursion::Continue)
-    }
-
-    fn with_new_children(self: Arc<Self>, _: Vec<Arc<dyn ExecutionPlan>>) -> Result<Arc<dyn ExecutionPlan>> {
-        Ok(self)
-    }
-
-    fn execute(&self, _: usize, _: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
-        let rows = self.rows.lock().take().ok_or_else(|| internal_datafusion_err!("a window read its input twice"))?;
-        Ok(Box::pin(RecordBatchStreamAdapter::new(self.schema(), rows)))
-    }
 }
