@@ -58,10 +58,6 @@ macro_rules! gathers_input {
             vec![Distribution::SinglePartition]
         }
 
-        fn benefits_from_input_partitioning(&self) -> Vec<bool> {
-            vec![false]
-        }
-
         fn child_stats_requests(&self, _: Option<usize>) -> Vec<ChildStats> {
             vec![ChildStats::At(None)]
         }

@@ -193,10 +193,6 @@ impl ExecutionPlan for SeriesExec {
         vec![Distribution::SinglePartition; self.children.len()]
     }
 
-    fn benefits_from_input_partitioning(&self) -> Vec<bool> {
-        vec![false; self.children.len()]
-    }
-
     fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
         let memory = MemoryConsumer::new(NAME).register(context.memory_pool());
         let operation = Arc::clone(&self.operation);

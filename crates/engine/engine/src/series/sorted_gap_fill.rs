@@ -63,10 +63,6 @@ impl ExecutionPlan for GapFillExec {
         vec![LexOrdering::new(self.keys().into_iter().map(PhysicalSortExpr::new_default)).map(Into::into)]
     }
 
-    fn benefits_from_input_partitioning(&self) -> Vec<bool> {
-        vec![false]
-    }
-
     fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
         let held = Arc::new(MemoryConsumer::new(self.name()).register(context.memory_pool()));
         let input = self.input.execute(partition, context)?.map({

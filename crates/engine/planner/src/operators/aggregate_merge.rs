@@ -78,10 +78,6 @@ impl ExecutionPlan for AggregateMergeExec {
         vec![Distribution::SinglePartition]
     }
 
-    fn benefits_from_input_partitioning(&self) -> Vec<bool> {
-        vec![false]
-    }
-
     fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
         let states = self.totals.iter().filter_map(|column| match column {
             ResultColumn::State(aggregate) => Some(*aggregate),

@@ -81,16 +81,11 @@ impl ExtensionPlanner for MaterializePlanner {
 }
 
 /// Returns the rows of its input, or of the input of another copy.
+#[derive(Debug)]
 pub(crate) struct MaterializeExec {
     input: Arc<dyn ExecutionPlan>,
     properties: Arc<PlanProperties>,
     evaluation: Arc<OnceLock<Evaluation>>,
-}
-
-impl fmt::Debug for MaterializeExec {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("MaterializeExec").field("input", &self.input).finish_non_exhaustive()
-    }
 }
 
 impl DisplayAs for MaterializeExec {
