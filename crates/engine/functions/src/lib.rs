@@ -76,6 +76,27 @@ macro_rules! delegate {
     };
 }
 
+/// Implements `PartialEq`, `Eq` and `Hash` by one field. DataFusion requires them of functions and expressions, whose
+/// other fields may be code, which cannot be compared.
+#[macro_export]
+macro_rules! identified_by {
+    ($type:ident.$field:ident) => {
+        impl PartialEq for $type {
+            fn eq(&self, other: &$type) -> bool {
+                PartialEq::eq(&self.$field, &other.$field)
+            }
+        }
+
+        impl Eq for $type {}
+
+        impl std::hash::Hash for $type {
+            fn hash<H: std::hash::Hasher>(&self, state: &mut H) {
+                std::hash::Hash::hash(&self.$field, state);
+            }
+        }
+    };
+}
+
 /// Returns the result field of a function that is NULL only if one of `strict_args` is NULL.
 ///
 /// DataFusion assumes that every function is nullable. Inserting a call would then change the plan's schema, which

@@ -3,7 +3,6 @@
 //! They are immutable, take a fixed number of arguments, and return NULL only if an argument is NULL.
 
 use std::fmt;
-use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
 use arrow::array::ArrayRef;
@@ -15,7 +14,7 @@ use datafusion::logical_expr::{
     ColumnarValue, Expr, Operator, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility,
 };
 
-use crate::strict_return_field;
+use crate::{identified_by, strict_return_field};
 
 /// How a call appears in the name of a result column.
 #[derive(Clone, Copy)]
@@ -62,19 +61,7 @@ impl fmt::Debug for StrictFunction {
     }
 }
 
-impl PartialEq for StrictFunction {
-    fn eq(&self, other: &StrictFunction) -> bool {
-        self.name == other.name
-    }
-}
-
-impl Eq for StrictFunction {}
-
-impl Hash for StrictFunction {
-    fn hash<H: Hasher>(&self, state: &mut H) {
-        self.name.hash(state);
-    }
-}
+identified_by!(StrictFunction.name);
 
 impl ScalarUDFImpl for StrictFunction {
     fn name(&self) -> &str {

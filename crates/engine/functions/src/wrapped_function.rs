@@ -2,7 +2,6 @@
 //!
 //! The wrapper preserves the function's name, signature, return type and optimizer properties.
 
-use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
 use arrow::datatypes::{DataType, FieldRef};
@@ -15,7 +14,7 @@ use datafusion::logical_expr::{
     ColumnarValue, Documentation, Expr, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature,
 };
 
-use crate::delegate;
+use crate::{delegate, identified_by};
 
 /// Invokes a wrapped function.
 pub type InvokeFn = fn(&ScalarUDF, ScalarFunctionArgs) -> Result<ColumnarValue>;
@@ -46,20 +45,8 @@ struct WrappedFunction {
     prepare_types: fn(&[DataType]) -> Vec<DataType>,
 }
 
-/// Compares only the inner functions, because a process wraps each function in only one way.
-impl PartialEq for WrappedFunction {
-    fn eq(&self, other: &WrappedFunction) -> bool {
-        self.function == other.function
-    }
-}
-
-impl Eq for WrappedFunction {}
-
-impl Hash for WrappedFunction {
-    fn hash<H: Hasher>(&self, state: &mut H) {
-        self.function.hash(state);
-    }
-}
+// Compares only the inner functions, because a process wraps each function in only one way.
+identified_by!(WrappedFunction.function);
 
 impl ScalarUDFImpl for WrappedFunction {
     delegate! {

@@ -1,7 +1,6 @@
 //! Defines scalar SQL functions by a list of argument types and a kernel over arrays.
 
 use std::borrow::Cow;
-use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, AsArray, Float64Array, Int32Array};
@@ -10,7 +9,7 @@ use arrow::datatypes::{DataType, Int32Type, TimeUnit};
 use datafusion::common::{DataFusionError, Result, ScalarValue};
 use datafusion::logical_expr::{ColumnarValue, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility};
 use overlay_core::table::dictionary_type;
-use overlay_functions::sql_err;
+use overlay_functions::{identified_by, sql_err};
 
 /// The type of an argument.
 #[derive(Debug, Clone, Copy)]
@@ -78,19 +77,7 @@ struct Function {
     signature: Signature,
 }
 
-impl PartialEq for Function {
-    fn eq(&self, other: &Function) -> bool {
-        self.usage == other.usage
-    }
-}
-
-impl Eq for Function {}
-
-impl Hash for Function {
-    fn hash<H: Hasher>(&self, state: &mut H) {
-        self.usage.hash(state);
-    }
-}
+identified_by!(Function.usage);
 
 impl ScalarUDFImpl for Function {
     fn name(&self) -> &str {

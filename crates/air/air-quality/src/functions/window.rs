@@ -1,6 +1,5 @@
 //! Defines window functions that compute a struct for each row from the whole partition.
 
-use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
 use arrow::array::ArrayRef;
@@ -9,6 +8,7 @@ use datafusion::common::Result;
 use datafusion::logical_expr::function::{PartitionEvaluatorArgs, WindowUDFFieldArgs};
 use datafusion::logical_expr::{LimitEffect, PartitionEvaluator, Signature, Volatility, WindowUDF, WindowUDFImpl};
 use datafusion::physical_expr::PhysicalExpr;
+use overlay_functions::identified_by;
 
 /// Computes the results of a partition from its arguments and its number of rows.
 type Evaluate = fn(&[ArrayRef], usize) -> Result<ArrayRef>;
@@ -28,19 +28,7 @@ struct Function {
     evaluate: Evaluate,
 }
 
-impl PartialEq for Function {
-    fn eq(&self, other: &Function) -> bool {
-        self.name == other.name
-    }
-}
-
-impl Eq for Function {}
-
-impl Hash for Function {
-    fn hash<H: Hasher>(&self, state: &mut H) {
-        self.name.hash(state);
-    }
-}
+identified_by!(Function.name);
 
 impl WindowUDFImpl for Function {
     fn name(&self) -> &str {

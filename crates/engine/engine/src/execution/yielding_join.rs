@@ -5,7 +5,6 @@
 //! fails once the plan is cancelled.
 
 use std::fmt;
-use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
 use arrow::array::RecordBatch;
@@ -16,6 +15,7 @@ use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::joins::utils::JoinFilter;
 use datafusion::physical_plan::joins::{HashJoinExec, NestedLoopJoinExec};
+use overlay_functions::identified_by;
 
 use super::scheduled_plan::PlanScheduling;
 
@@ -59,19 +59,7 @@ impl fmt::Display for YieldingCondition {
     }
 }
 
-impl PartialEq for YieldingCondition {
-    fn eq(&self, other: &YieldingCondition) -> bool {
-        self.inner.eq(&other.inner)
-    }
-}
-
-impl Eq for YieldingCondition {}
-
-impl Hash for YieldingCondition {
-    fn hash<H: Hasher>(&self, state: &mut H) {
-        self.inner.hash(state);
-    }
-}
+identified_by!(YieldingCondition.inner);
 
 impl PhysicalExpr for YieldingCondition {
     fn return_field(&self, schema: &Schema) -> Result<FieldRef> {

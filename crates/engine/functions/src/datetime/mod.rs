@@ -19,7 +19,6 @@ pub mod signatures;
 pub mod text;
 pub mod time_zone_rules;
 
-use std::hash::{Hash, Hasher};
 use std::sync::{Arc, LazyLock};
 
 use arrow::array::ArrayRef;
@@ -33,7 +32,7 @@ use datafusion::logical_expr::{
 
 use signatures::{CallTypes, TIMESTAMP, timestamptz};
 
-use crate::sql_error;
+use crate::{identified_by, sql_error};
 
 /// Functions that only the planner may call.
 pub const INTERNAL_FUNCTIONS: [&str; 7] = [
@@ -165,19 +164,7 @@ impl DateTimeFunction {
     }
 }
 
-impl PartialEq for DateTimeFunction {
-    fn eq(&self, other: &DateTimeFunction) -> bool {
-        self.name == other.name
-    }
-}
-
-impl Eq for DateTimeFunction {}
-
-impl Hash for DateTimeFunction {
-    fn hash<H: Hasher>(&self, state: &mut H) {
-        self.name.hash(state);
-    }
-}
+identified_by!(DateTimeFunction.name);
 
 impl ScalarUDFImpl for DateTimeFunction {
     fn name(&self) -> &str {
