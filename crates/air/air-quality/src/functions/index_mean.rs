@@ -3,21 +3,20 @@
 //! The window function `index_mean` takes the rows that `TABLE_recent` has for one series, in any order, and gives each
 //! the same result: the concentration to rate, in the unit of the series, or NULL.
 
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, AsArray, Float64Array};
 use arrow::compute::cast;
-use arrow::datatypes::{DataType, Field, FieldRef, Int64Type};
+use arrow::datatypes::{DataType, Int64Type};
 use datafusion::common::{DataFusionError, Result, internal_err};
-use datafusion::logical_expr::function::{PartitionEvaluatorArgs, WindowUDFFieldArgs};
-use datafusion::logical_expr::{LimitEffect, PartitionEvaluator, Signature, Volatility, WindowUDF, WindowUDFImpl};
-use datafusion::physical_expr::PhysicalExpr;
+use datafusion::logical_expr::WindowUDF;
 use overlay_air_rules::units::Unit;
 use overlay_core::air_index::AirIndex;
 use overlay_functions::sql_err;
 
 use super::nowcast::{WINDOW_HOURS, nowcast};
 use super::scalar::finite;
+use super::window::{self, Arguments};
 
 const NAME: &str = "index_mean";
 /// `lag_max` is the number of hours by which the mean may end before the newest hour, if the later ones are too few.
@@ -144,59 +143,23 @@ fn valid(hours: &[Hour], period: usize) -> impl Iterator<Item = f64> {
 
 /// Returns the function, for registration in a session.
 pub fn function() -> Arc<WindowUDF> {
-    static FUNCTION: LazyLock<Arc<WindowUDF>> = LazyLock::new(|| {
-        let signature = Signature::user_defined(Volatility::Immutable);
-        Arc::new(WindowUDF::from(IndexMean { signature }))
-    });
-    Arc::clone(&FUNCTION)
+    window::function(NAME, Arguments::Coerced(coerce_types), DataType::Float64, evaluate_all)
 }
 
-#[derive(Debug, PartialEq, Eq, Hash)]
-struct IndexMean {
-    signature: Signature,
+fn coerce_types(given: &[DataType]) -> Result<Vec<DataType>> {
+    let types = Vec::from(ARGUMENTS);
+    if given.len() != types.len() {
+        return sql_err!(UndefinedFunction, "invalid arguments; use {USAGE}");
+    }
+    Ok(types)
 }
 
-impl WindowUDFImpl for IndexMean {
-    fn name(&self) -> &str {
-        NAME
+fn evaluate_all(values: &[ArrayRef], rows: usize) -> Result<ArrayRef> {
+    let mut columns = Vec::new();
+    for (column, data_type) in values.iter().zip(ARGUMENTS) {
+        columns.push(cast(column, &data_type)?);
     }
-
-    fn signature(&self) -> &Signature {
-        &self.signature
-    }
-
-    fn coerce_types(&self, given: &[DataType]) -> Result<Vec<DataType>> {
-        let types = Vec::from(ARGUMENTS);
-        if given.len() != types.len() {
-            return sql_err!(UndefinedFunction, "invalid arguments; use {USAGE}");
-        }
-        Ok(types)
-    }
-
-    fn field(&self, args: WindowUDFFieldArgs) -> Result<FieldRef> {
-        Ok(Arc::new(Field::new(args.name(), DataType::Float64, true)))
-    }
-
-    fn partition_evaluator(&self, _: PartitionEvaluatorArgs) -> Result<Box<dyn PartitionEvaluator>> {
-        Ok(Box::new(Evaluator))
-    }
-
-    fn limit_effect(&self, _: &[Arc<dyn PhysicalExpr>]) -> LimitEffect {
-        LimitEffect::Unknown
-    }
-}
-
-#[derive(Debug)]
-struct Evaluator;
-
-impl PartitionEvaluator for Evaluator {
-    fn evaluate_all(&mut self, values: &[ArrayRef], rows: usize) -> Result<ArrayRef> {
-        let mut columns = Vec::new();
-        for (column, data_type) in values.iter().zip(ARGUMENTS) {
-            columns.push(cast(column, &data_type)?);
-        }
-        Ok(Arc::new(Float64Array::from(vec![evaluate(&columns)?; rows])))
-    }
+    Ok(Arc::new(Float64Array::from(vec![evaluate(&columns)?; rows])))
 }
 
 /// Computes the result for the rows of one series. The columns have the types [`ARGUMENTS`].

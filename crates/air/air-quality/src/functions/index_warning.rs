@@ -15,7 +15,8 @@ use overlay_core::air_index::AirIndex;
 use overlay_functions::{sql_err, sql_error};
 use serde::Deserialize;
 
-use super::{records, window};
+use super::records;
+use super::window::{self, Arguments};
 
 const NAME: &str = "index_warning";
 /// The fields of [`Subject`] and [`SiteLevel`].
@@ -33,7 +34,7 @@ struct Subject {
 
 /// Returns the function, for registration in a session.
 pub fn function() -> Arc<WindowUDF> {
-    window::function(NAME, ARGUMENTS.len(), warning_fields(), evaluate)
+    window::function(NAME, Arguments::Any(ARGUMENTS.len()), DataType::Struct(warning_fields()), evaluate)
 }
 
 fn evaluate(arguments: &[ArrayRef], rows: usize) -> Result<ArrayRef> {

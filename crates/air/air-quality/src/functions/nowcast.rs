@@ -7,17 +7,17 @@
 //! identified by timestamp, so an hour without a row is missing. Two of the last three hours must be present.
 
 use std::cmp::Ordering;
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, AsArray, Float64Array};
 use arrow::compute::cast;
-use arrow::datatypes::{DataType, Field, FieldRef, Float64Type, TimeUnit, TimestampSecondType, i256};
+use arrow::datatypes::{DataType, Float64Type, TimeUnit, TimestampSecondType, i256};
 use datafusion::common::{Result, internal_err};
-use datafusion::logical_expr::function::{PartitionEvaluatorArgs, WindowUDFFieldArgs};
-use datafusion::logical_expr::{LimitEffect, PartitionEvaluator, Signature, Volatility, WindowUDF, WindowUDFImpl};
-use datafusion::physical_expr::PhysicalExpr;
+use datafusion::logical_expr::WindowUDF;
 use overlay_core::aqi::{Parameter, Pollutant};
 use overlay_functions::sql_err;
+
+use super::window::{self, Arguments};
 
 /// The SQL name of the function.
 pub const NAME: &str = "nowcast";
@@ -28,103 +28,67 @@ const HOUR_SECONDS: i64 = 3600;
 
 /// Returns the function, for registration in a session.
 pub fn function() -> Arc<WindowUDF> {
-    static FUNCTION: LazyLock<Arc<WindowUDF>> = LazyLock::new(|| {
-        let signature = Signature::user_defined(Volatility::Immutable);
-        Arc::new(WindowUDF::from(NowCast { signature }))
-    });
-    Arc::clone(&FUNCTION)
+    window::function(NAME, Arguments::Coerced(coerce_types), DataType::Float64, evaluate_all)
 }
 
-/// The window function. Its arguments are the concentration, followed by the time and the parameter, which the planner
-/// adds from the window definition.
-#[derive(Debug, PartialEq, Eq, Hash)]
-struct NowCast {
-    signature: Signature,
-}
-
-impl WindowUDFImpl for NowCast {
-    fn name(&self) -> &str {
-        NAME
-    }
-
-    fn signature(&self) -> &Signature {
-        &self.signature
-    }
-
-    fn coerce_types(&self, arg_types: &[DataType]) -> Result<Vec<DataType>> {
-        let is_concentration = |data_type: &DataType| data_type.is_numeric() || data_type.is_null();
-        match arg_types {
-            [concentration] if is_concentration(concentration) => Ok(vec![DataType::Float64]),
-            [concentration, _, _] if is_concentration(concentration) => {
-                let time = DataType::Timestamp(TimeUnit::Second, Some("UTC".into()));
-                Ok(vec![DataType::Float64, time, DataType::Utf8])
-            }
-            _ => sql_err!(
-                UndefinedFunction,
-                "invalid arguments; use nowcast(raw_concentration) OVER (PARTITION BY full_aqs_id, parameter ORDER \
-                 BY utc)"
-            ),
+/// The arguments are the concentration, followed by the time and the parameter, which the planner adds from the window
+/// definition.
+fn coerce_types(arg_types: &[DataType]) -> Result<Vec<DataType>> {
+    let is_concentration = |data_type: &DataType| data_type.is_numeric() || data_type.is_null();
+    match arg_types {
+        [concentration] if is_concentration(concentration) => Ok(vec![DataType::Float64]),
+        [concentration, _, _] if is_concentration(concentration) => {
+            let time = DataType::Timestamp(TimeUnit::Second, Some("UTC".into()));
+            Ok(vec![DataType::Float64, time, DataType::Utf8])
         }
-    }
-
-    fn field(&self, args: WindowUDFFieldArgs) -> Result<FieldRef> {
-        Ok(Arc::new(Field::new(args.name(), DataType::Float64, true)))
-    }
-
-    fn partition_evaluator(&self, _: PartitionEvaluatorArgs) -> Result<Box<dyn PartitionEvaluator>> {
-        Ok(Box::new(Evaluator))
-    }
-
-    fn limit_effect(&self, _: &[Arc<dyn PhysicalExpr>]) -> LimitEffect {
-        LimitEffect::Unknown
+        _ => sql_err!(
+            UndefinedFunction,
+            "invalid arguments; use nowcast(raw_concentration) OVER (PARTITION BY full_aqs_id, parameter ORDER \
+             BY utc)"
+        ),
     }
 }
 
-#[derive(Debug)]
-struct Evaluator;
-
-impl PartitionEvaluator for Evaluator {
-    fn evaluate_all(&mut self, values: &[ArrayRef], rows: usize) -> Result<ArrayRef> {
-        let [concentration, time, parameter] = values else {
-            return internal_err!("{NAME} was called with {} arguments", values.len());
-        };
-        if rows == 0 {
-            return Ok(Arc::new(Float64Array::from(Vec::<f64>::new())));
-        }
-        // All rows have the same parameter, because the window is partitioned by it.
-        let parameter = cast(parameter, &DataType::Utf8)?;
-        let parameter = parameter.as_string::<i32>().iter().next().flatten();
-        let Some(digits) = parameter.map(decimal_places).transpose()? else {
-            return Ok(Arc::new(Float64Array::new_null(rows)));
-        };
-        let times = time.as_primitive::<TimestampSecondType>();
-        let concentrations = concentration.as_primitive::<Float64Type>();
-        // Rows with a NULL time sort to one end and have no preceding hours.
-        let timestamps = (0..rows).map(|row| times.is_valid(row).then(|| times.value(row)));
-        let timestamps: Vec<Option<i64>> = timestamps.collect();
-        let nowcast_at = |row: usize| -> Result<Option<f64>> {
-            let Some(now) = timestamps[row] else { return Ok(None) };
-            let mut recent = [None; WINDOW_HOURS];
-            for earlier_row in (0..=row).rev().take(WINDOW_HOURS) {
-                let Some(earlier_time) = timestamps[earlier_row] else { break };
-                let Ok(hours_ago) = usize::try_from((now - earlier_time) / HOUR_SECONDS) else { break };
-                let Some(slot) = recent.get_mut(hours_ago) else { break };
-                *slot = concentrations.is_valid(earlier_row).then(|| concentrations.value(earlier_row));
-            }
-            Ok(nowcast(&recent, digits))
-        };
-        let is_within_one_hour =
-            |pair: &[Option<i64>]| matches!(pair, [Some(previous), Some(next)] if next - previous < HOUR_SECONDS);
-        if timestamps.windows(2).any(is_within_one_hour) {
-            return sql_err!(
-                InvalidParameterValue,
-                "{NAME} requires at most one row per hour in each partition; use OVER (PARTITION BY full_aqs_id, \
-                 parameter ORDER BY utc), or for sub-hourly readings the view TABLE_hourly with OVER (PARTITION BY \
-                 monitor_id, parameter ORDER BY utc)"
-            );
-        }
-        Ok(Arc::new((0..rows).map(nowcast_at).collect::<Result<Float64Array>>()?))
+fn evaluate_all(values: &[ArrayRef], rows: usize) -> Result<ArrayRef> {
+    let [concentration, time, parameter] = values else {
+        return internal_err!("{NAME} was called with {} arguments", values.len());
+    };
+    if rows == 0 {
+        return Ok(Arc::new(Float64Array::from(Vec::<f64>::new())));
     }
+    // All rows have the same parameter, because the window is partitioned by it.
+    let parameter = cast(parameter, &DataType::Utf8)?;
+    let parameter = parameter.as_string::<i32>().iter().next().flatten();
+    let Some(digits) = parameter.map(decimal_places).transpose()? else {
+        return Ok(Arc::new(Float64Array::new_null(rows)));
+    };
+    let times = time.as_primitive::<TimestampSecondType>();
+    let concentrations = concentration.as_primitive::<Float64Type>();
+    // Rows with a NULL time sort to one end and have no preceding hours.
+    let timestamps = (0..rows).map(|row| times.is_valid(row).then(|| times.value(row)));
+    let timestamps: Vec<Option<i64>> = timestamps.collect();
+    let nowcast_at = |row: usize| -> Result<Option<f64>> {
+        let Some(now) = timestamps[row] else { return Ok(None) };
+        let mut recent = [None; WINDOW_HOURS];
+        for earlier_row in (0..=row).rev().take(WINDOW_HOURS) {
+            let Some(earlier_time) = timestamps[earlier_row] else { break };
+            let Ok(hours_ago) = usize::try_from((now - earlier_time) / HOUR_SECONDS) else { break };
+            let Some(slot) = recent.get_mut(hours_ago) else { break };
+            *slot = concentrations.is_valid(earlier_row).then(|| concentrations.value(earlier_row));
+        }
+        Ok(nowcast(&recent, digits))
+    };
+    let is_within_one_hour =
+        |pair: &[Option<i64>]| matches!(pair, [Some(previous), Some(next)] if next - previous < HOUR_SECONDS);
+    if timestamps.windows(2).any(is_within_one_hour) {
+        return sql_err!(
+            InvalidParameterValue,
+            "{NAME} requires at most one row per hour in each partition; use OVER (PARTITION BY full_aqs_id, \
+             parameter ORDER BY utc), or for sub-hourly readings the view TABLE_hourly with OVER (PARTITION BY \
+             monitor_id, parameter ORDER BY utc)"
+        );
+    }
+    Ok(Arc::new((0..rows).map(nowcast_at).collect::<Result<Float64Array>>()?))
 }
 
 /// Returns the number of decimal places to keep for a particulate parameter. Fails for any other parameter.

@@ -16,7 +16,8 @@ use overlay_air_rules::health::{ComparedDay, Day, Problem, Site};
 use overlay_functions::sql_error;
 use serde::de::DeserializeOwned;
 
-use super::{records, window};
+use super::records;
+use super::window::{self, Arguments};
 
 const NAME: &str = "site_problems";
 
@@ -32,7 +33,7 @@ const COMPARED_DAY: &str = "age neighbours pm_blocks pm their_pm their_low their
 /// Returns the function, for registration in a session.
 pub fn function() -> Arc<WindowUDF> {
     let arguments = [SITE, DAY, COMPARED_DAY].into_iter().flat_map(str::split_whitespace).count();
-    window::function(NAME, arguments, problem_fields(), evaluate)
+    window::function(NAME, Arguments::Any(arguments), DataType::Struct(problem_fields()), evaluate)
 }
 
 /// Returns SQL that calls the function with the columns of three relations.

@@ -1,30 +1,42 @@
-//! Defines window functions that compute a struct for each row from the whole partition.
+//! Defines window functions that compute a result for each row from the whole partition.
 
 use std::sync::Arc;
 
 use arrow::array::ArrayRef;
-use arrow::datatypes::{Field, FieldRef, Fields};
+use arrow::datatypes::{DataType, Field, FieldRef};
 use datafusion::common::Result;
 use datafusion::logical_expr::function::{PartitionEvaluatorArgs, WindowUDFFieldArgs};
-use datafusion::logical_expr::{LimitEffect, PartitionEvaluator, Signature, Volatility, WindowUDF, WindowUDFImpl};
-use datafusion::physical_expr::PhysicalExpr;
+use datafusion::logical_expr::{PartitionEvaluator, Signature, Volatility, WindowUDF, WindowUDFImpl};
 use overlay_functions::identified_by;
 
 /// Computes the results of a partition from its arguments and its number of rows.
 type Evaluate = fn(&[ArrayRef], usize) -> Result<ArrayRef>;
 
-/// Returns a function that takes the given number of `arguments` of any type, and returns structs with `fields`.
-pub fn function(name: &'static str, arguments: usize, fields: Fields, evaluate: Evaluate) -> Arc<WindowUDF> {
-    let signature = Signature::any(arguments, Volatility::Immutable);
-    Arc::new(WindowUDF::from(Function { name, signature, fields, evaluate }))
+/// The arguments that a function accepts.
+#[derive(Debug, Clone, Copy)]
+pub enum Arguments {
+    /// This many, of any type.
+    Any(usize),
+    /// Those for whose types this returns the types to cast them to.
+    Coerced(fn(&[DataType]) -> Result<Vec<DataType>>),
+}
+
+/// Returns a function whose results have the type `returns`, and may be NULL.
+pub fn function(name: &'static str, arguments: Arguments, returns: DataType, evaluate: Evaluate) -> Arc<WindowUDF> {
+    let signature = match arguments {
+        Arguments::Any(count) => Signature::any(count, Volatility::Immutable),
+        Arguments::Coerced(_) => Signature::user_defined(Volatility::Immutable),
+    };
+    Arc::new(WindowUDF::from(Function { name, arguments, signature, returns, evaluate }))
 }
 
 /// A function, which its name identifies.
 #[derive(Debug, Clone)]
 struct Function {
     name: &'static str,
+    arguments: Arguments,
     signature: Signature,
-    fields: Fields,
+    returns: DataType,
     evaluate: Evaluate,
 }
 
@@ -39,16 +51,19 @@ impl WindowUDFImpl for Function {
         &self.signature
     }
 
+    fn coerce_types(&self, given: &[DataType]) -> Result<Vec<DataType>> {
+        match self.arguments {
+            Arguments::Any(_) => Ok(given.to_vec()),
+            Arguments::Coerced(coerce) => coerce(given),
+        }
+    }
+
     fn field(&self, args: WindowUDFFieldArgs) -> Result<FieldRef> {
-        Ok(Arc::new(Field::new_struct(args.name(), self.fields.clone(), true)))
+        Ok(Arc::new(Field::new(args.name(), self.returns.clone(), true)))
     }
 
     fn partition_evaluator(&self, _: PartitionEvaluatorArgs) -> Result<Box<dyn PartitionEvaluator>> {
         Ok(Box::new(self.clone()))
-    }
-
-    fn limit_effect(&self, _: &[Arc<dyn PhysicalExpr>]) -> LimitEffect {
-        LimitEffect::Unknown
     }
 }
 
