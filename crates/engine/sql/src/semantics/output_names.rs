@@ -22,7 +22,7 @@ use datafusion::sql::sqlparser::ast::{
 
 use crate::ast_walk;
 use crate::rejection::SqlRejection;
-use crate::syntax::column_scope::{POSITION_TAG, normalize_ident, strip_position_tag};
+use crate::syntax::column_scope::{POSITION_TAG, normalize_ident, strip_position_tag, tables_of_mut};
 use crate::syntax::subqueries;
 use crate::walk::Walk;
 
@@ -116,9 +116,7 @@ fn name_subqueries(select: &mut Select) {
     if !has_join(select) {
         return;
     }
-    let tables = select.from.iter_mut().flat_map(|from| {
-        std::iter::once(&mut from.relation).chain(from.joins.iter_mut().map(|join| &mut join.relation))
-    });
+    let tables = select.from.iter_mut().flat_map(tables_of_mut);
     for (index, table) in tables.enumerate() {
         if let TableFactor::Derived { alias: alias @ None, .. } = table {
             *alias = Some(subqueries::table_alias(&format!("unnamed_subquery_{}", index + 1)));

@@ -26,7 +26,7 @@ use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan};
 use overlay_functions::datetime::signatures::is_string;
 use overlay_functions::sql_err;
 
-use super::column_scope::{ASOF_MARKER, NamedQueries};
+use super::column_scope::{ASOF_MARKER, NamedQueries, tables_of_mut};
 use super::{lateral, subqueries};
 use crate::rejection::SqlRejection;
 use crate::upstream::join_using;
@@ -55,7 +55,7 @@ pub fn mark_joins(select: &mut ast::Select) -> Result<(), SqlRejection> {
 }
 
 fn mark_joins_in(from: &mut ast::TableWithJoins) -> Result<(), SqlRejection> {
-    for table in std::iter::once(&mut from.relation).chain(from.joins.iter_mut().map(|join| &mut join.relation)) {
+    for table in tables_of_mut(from) {
         if let TableFactor::NestedJoin { table_with_joins, .. } = table {
             let is_using = |join| matches!(constraint(join), Some(ast::JoinConstraint::Using(_)));
             if table_with_joins.joins.iter().any(|join| join.global && is_using(join)) {

@@ -127,3 +127,8 @@ impl<'a> NamedQueries<'a> {
 pub fn tables_of(from: &TableWithJoins) -> impl Iterator<Item = &TableFactor> {
     std::iter::once(&from.relation).chain(from.joins.iter().map(|join| &join.relation))
 }
+
+/// Like [`tables_of`], for changing the tables.
+pub fn tables_of_mut(from: &mut TableWithJoins) -> impl Iterator<Item = &mut TableFactor> {
+    std::iter::once(&mut from.relation).chain(from.joins.iter_mut().map(|join| &mut join.relation))
+}

@@ -8,6 +8,7 @@ use datafusion::sql::sqlparser::ast::{
     Expr, FunctionArg, FunctionArgExpr, Ident, ObjectName, Select, SelectItem, TableFactor,
 };
 
+use super::column_scope::tables_of_mut;
 use super::function_call::call;
 use super::subqueries::{derived_table, select, table_alias};
 use crate::ast_walk;
@@ -20,9 +21,7 @@ pub const NAMES: [&str; 2] = [SERIES, HOURS];
 
 /// Makes a call `LATERAL` if it follows another table and refers to a column, as PostgreSQL does.
 pub fn mark_lateral(select: &mut Select) {
-    let tables = select.from.iter_mut().flat_map(|from| {
-        std::iter::once(&mut from.relation).chain(from.joins.iter_mut().map(|join| &mut join.relation))
-    });
+    let tables = select.from.iter_mut().flat_map(tables_of_mut);
     for table in tables.skip(1) {
         if let TableFactor::Table { name, alias, args: Some(args), .. } = table
             && NAMES.iter().any(|candidate| has_name(name, candidate))

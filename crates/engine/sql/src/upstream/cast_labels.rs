@@ -86,7 +86,7 @@ impl ScalarUDFImpl for LabelFunction {
     fn schema_name(&self, args: &[Expr]) -> Result<String> {
         match args {
             [_, Expr::Literal(label, _)] => Ok(label.to_string()),
-            _ => internal_err!("the internal function {NAME}, which names the column of a CAST, has invalid arguments"),
+            _ => invalid_arguments(),
         }
     }
 
@@ -97,23 +97,22 @@ impl ScalarUDFImpl for LabelFunction {
     fn return_type(&self, arg_types: &[DataType]) -> Result<DataType> {
         match arg_types {
             [value, _] => Ok(value.clone()),
-            _ => internal_err!("the internal function {NAME}, which names the column of a CAST, has invalid arguments"),
+            _ => invalid_arguments(),
         }
     }
 
     fn simplify(&self, mut args: Vec<Expr>, _: &SimplifyContext) -> Result<ExprSimplifyResult> {
         match args.len() {
             2 => Ok(ExprSimplifyResult::Simplified(args.swap_remove(0))),
-            _ => internal_err!("the internal function {NAME}, which names the column of a CAST, has invalid arguments"),
+            _ => invalid_arguments(),
         }
     }
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        match args.args.into_iter().next() {
-            Some(value) => Ok(value),
-            None => {
-                internal_err!("the internal function {NAME}, which names the column of a CAST, has invalid arguments")
-            }
-        }
+        args.args.into_iter().next().map_or_else(invalid_arguments, Ok)
     }
+}
+
+fn invalid_arguments<T>() -> Result<T> {
+    internal_err!("the internal function {NAME}, which names the column of a CAST, has invalid arguments")
 }
