@@ -41,6 +41,7 @@ use overlay_sql::upstream::offsets::UNREACHABLE_LIMIT;
 use overlay_sql::walk::Walk;
 
 use crate::execution::leaf::{OverlayScanExec, reads_many_rows};
+use crate::execution::ranked_rows::ascending_ranks;
 use crate::execution::unary_operator::unary_operator;
 
 /// The largest limit that is left to DataFusion's heap.
@@ -257,14 +258,7 @@ fn retain(rows: &RecordBatch, selected: BooleanBuffer) -> Result<RecordBatch> {
 fn first_ranks(order: &LexOrdering, rows: &RecordBatch) -> Result<Option<Vec<i64>>> {
     let key = order.first();
     let values = key.expr.evaluate(rows)?.into_array(rows.num_rows())?;
-    let Some(keys) = ordered_keys(&values) else { return Ok(None) };
-    let flip = if key.options.descending { -1 } else { 0 };
-    let mut ranks: Vec<i64> = keys.values().iter().map(|key| key ^ flip).collect();
-    if let Some(nulls) = keys.nulls() {
-        let null_rank = if key.options.nulls_first { i64::MIN } else { i64::MAX };
-        (!nulls.inner()).set_indices().for_each(|row| ranks[row] = null_rank);
-    }
-    Ok(Some(ranks))
+    Ok(ordered_keys(&values).map(|keys| ascending_ranks(&keys, key.options)))
 }
 
 fn ordered_keys(values: &ArrayRef) -> Option<Int64Array> {

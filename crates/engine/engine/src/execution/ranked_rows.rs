@@ -1,6 +1,6 @@
 //! Finds the rows that sort first in each partition of a window.
 
-use arrow::array::{Array, ArrayRef};
+use arrow::array::{Array, ArrayRef, Int64Array};
 use arrow::buffer::BooleanBuffer;
 use arrow::compute::SortOptions;
 use datafusion::common::Result;
@@ -17,13 +17,7 @@ pub struct RankedRows {
 impl RankedRows {
     /// Ranks rows by their `values`. Fails if those are not numbers, times or Booleans.
     pub fn new(values: &ArrayRef, options: SortOptions, partitions: Vec<u32>) -> Result<RankedRows> {
-        let values = encode_as_integers(values)?;
-        let flip = if options.descending { -1 } else { 0 };
-        let mut ranks: Vec<i64> = values.values().iter().map(|key| key ^ flip).collect();
-        if let Some(nulls) = values.nulls() {
-            let null_rank = if options.nulls_first { i64::MIN } else { i64::MAX };
-            (!nulls.inner()).set_indices().for_each(|row| ranks[row] = null_rank);
-        }
+        let ranks = ascending_ranks(&encode_as_integers(values)?, options);
         Ok(RankedRows { ranks, partitions, is_descending: options.descending })
     }
 
@@ -51,4 +45,15 @@ impl RankedRows {
         let RankedRows { ranks, partitions, .. } = self;
         BooleanBuffer::collect_bool(ranks.len(), |row| ranks[row] <= best[partitions[row] as usize * count])
     }
+}
+
+/// Returns a number for each of `values` that never descends in the sort order of `options`.
+pub(super) fn ascending_ranks(values: &Int64Array, options: SortOptions) -> Vec<i64> {
+    let flip = if options.descending { -1 } else { 0 };
+    let mut ranks: Vec<i64> = values.values().iter().map(|key| key ^ flip).collect();
+    if let Some(nulls) = values.nulls() {
+        let null_rank = if options.nulls_first { i64::MIN } else { i64::MAX };
+        (!nulls.inner()).set_indices().for_each(|row| ranks[row] = null_rank);
+    }
+    ranks
 }
