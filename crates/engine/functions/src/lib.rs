@@ -63,8 +63,8 @@ use arrow::array::{Array, ArrayRef};
 use arrow::compute::{CastOptions, cast_with_options};
 use arrow::datatypes::{DataType, Field, FieldRef};
 use arrow::error::ArrowError;
-use datafusion::common::Result;
-use datafusion::logical_expr::{ReturnFieldArgs, ScalarUDFImpl};
+use datafusion::common::{Result, ScalarValue};
+use datafusion::logical_expr::{ColumnarValue, ReturnFieldArgs, ScalarUDFImpl};
 
 /// Implements trait methods by calling the method of the same name on `$inner`.
 #[macro_export]
@@ -114,4 +114,12 @@ fn strict_return_field(
 /// Casts `values`, failing if one is out of range for `data_type`.
 pub fn exact_cast(values: &dyn Array, data_type: &DataType) -> Result<ArrayRef, ArrowError> {
     cast_with_options(values, data_type, &CastOptions { safe: false, ..CastOptions::default() })
+}
+
+/// Returns the result of a function, which is a scalar if all its arguments are.
+pub fn column_or_scalar(result: ArrayRef, args: &[ColumnarValue]) -> Result<ColumnarValue> {
+    Ok(match args.iter().all(|value| matches!(value, ColumnarValue::Scalar(_))) {
+        true => ColumnarValue::Scalar(ScalarValue::try_from_array(&result, 0)?),
+        false => ColumnarValue::Array(result),
+    })
 }

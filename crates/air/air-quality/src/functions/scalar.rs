@@ -6,10 +6,10 @@ use std::sync::Arc;
 use arrow::array::{Array, ArrayRef, AsArray, Float64Array, Int32Array};
 use arrow::compute::cast;
 use arrow::datatypes::{DataType, Int32Type, TimeUnit};
-use datafusion::common::{DataFusionError, Result, ScalarValue};
+use datafusion::common::{DataFusionError, Result};
 use datafusion::logical_expr::{ColumnarValue, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility};
 use overlay_core::table::dictionary_type;
-use overlay_functions::{identified_by, sql_err};
+use overlay_functions::{column_or_scalar, identified_by, sql_err};
 
 /// The type of an argument.
 #[derive(Debug, Clone, Copy)]
@@ -107,14 +107,6 @@ impl ScalarUDFImpl for Function {
         let columns = columns.iter().zip(&types).map(|(column, data_type)| cast(column, data_type));
         column_or_scalar((self.kernel)(&columns.collect::<Result<Vec<_>, _>>()?)?, &args.args)
     }
-}
-
-/// Returns the result of a function, which is a scalar if all its arguments are.
-pub fn column_or_scalar(result: ArrayRef, args: &[ColumnarValue]) -> Result<ColumnarValue> {
-    Ok(match args.iter().all(|value| matches!(value, ColumnarValue::Scalar(_))) {
-        true => ColumnarValue::Scalar(ScalarValue::try_from_array(&result, 0)?),
-        false => ColumnarValue::Array(result),
-    })
 }
 
 /// A string column in which each distinct string is parsed at most once, and only if a row that is read has it.

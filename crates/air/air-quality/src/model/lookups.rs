@@ -12,10 +12,11 @@ use overlay_air_rules::names::parameter_name;
 use overlay_core::flags;
 use overlay_core::table::dictionary_type;
 use overlay_engine::series::LookupTarget;
+use overlay_functions::column_or_scalar;
 use overlay_planner::tables::query_tables::QueryTable;
 use overlay_planner::tables::series_view::Lookup;
 
-use crate::functions::scalar::{Strings, column_or_scalar, instant_type};
+use crate::functions::scalar::{Strings, instant_type};
 
 /// Creates a function that is not registered, and therefore is never sent to another node.
 pub fn local_function(

@@ -11,12 +11,13 @@ use std::sync::Arc;
 use arrow::array::{Array, ArrayRef, AsArray, Float64Array, Int64Array, PrimitiveArray, RecordBatch, UInt32Array};
 use arrow::buffer::NullBuffer;
 use arrow::compute::take;
-use arrow::datatypes::{ArrowPrimitiveType, DataType, Float64Type, TimeUnit};
+use arrow::datatypes::{ArrowPrimitiveType, DataType, Float64Type};
 use datafusion::common::cast::as_boolean_array;
 use datafusion::common::{Result, ScalarValue};
 use datafusion::logical_expr::{WindowFrameBound, WindowFrameUnits};
 use datafusion::physical_expr::window::{PlainAggregateWindowExpr, SlidingAggregateWindowExpr, WindowExpr};
 use overlay_columnar::ordered;
+use overlay_columnar::text::values::unit_nanos;
 use overlay_core::lengths::to_u32;
 use overlay_functions::{checked_sum, last_where};
 
@@ -179,12 +180,7 @@ fn offset(bound: &WindowFrameBound, key_type: &DataType) -> Option<i64> {
                 return None;
             }
             let nanos = i64::from(interval.days).checked_mul(86_400_000_000_000)?.checked_add(interval.nanoseconds)?;
-            let unit_nanos = match unit {
-                TimeUnit::Second => 1_000_000_000,
-                TimeUnit::Millisecond => 1_000_000,
-                TimeUnit::Microsecond => 1_000,
-                TimeUnit::Nanosecond => 1,
-            };
+            let unit_nanos = unit_nanos(*unit);
             (nanos % unit_nanos == 0).then_some(nanos / unit_nanos)?
         }
         _ => return None,

@@ -228,9 +228,6 @@ impl ScalarUDFImpl for DateTimeFunction {
         } else {
             distinct_times::evaluate(&args.args, resolution, evaluate)?
         };
-        match args.args.iter().all(|arg| matches!(arg, ColumnarValue::Scalar(_))) {
-            true => ScalarValue::try_from_array(&values, 0).map(ColumnarValue::Scalar),
-            false => Ok(ColumnarValue::Array(values)),
-        }
+        crate::column_or_scalar(values, &args.args)
     }
 }
