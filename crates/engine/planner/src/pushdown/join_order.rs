@@ -16,7 +16,6 @@ use std::sync::Arc;
 use arrow::datatypes::DataType;
 use datafusion::common::tree_node::{Transformed, TransformedResult};
 use datafusion::common::{Column, DFSchema, JoinType, NullEquality, Result};
-use datafusion::datasource::source_as_provider;
 use datafusion::logical_expr::{Expr, ExprSchemable, Join, LogicalPlan, Projection};
 use overlay_core::pinned_table::PinnedPartition;
 use overlay_core::stats::ColumnStats;
@@ -24,7 +23,7 @@ use overlay_core::table::dictionary_type;
 use overlay_sql::walk::Walk;
 
 use crate::pushdown::joins::SIDE_ROWS_MAX;
-use crate::tables::provider::OverlayTable;
+use crate::tables::provider::{OverlayTable, scanned_provider};
 
 /// The least ratio of the rows of a large input to those of a small one. It allows for the errors of estimates.
 const SIZE_RATIO_MIN: f64 = 16.0;
@@ -150,8 +149,7 @@ fn key_column<'a>(key: &'a Expr, columns: &DFSchema) -> Option<&'a Column> {
 fn scanned_rows(plan: &LogicalPlan) -> Option<f64> {
     match plan {
         LogicalPlan::TableScan(scan) => {
-            let provider = source_as_provider(&scan.source).ok()?;
-            let table = provider.as_ref().downcast_ref::<OverlayTable>()?;
+            let table = scanned_provider::<OverlayTable>(scan)?;
             table.estimate_scan_rows(&scan.filters, scan.fetch).ok()?
         }
         LogicalPlan::Values(values) => Some(values.values.len() as f64),
@@ -176,8 +174,7 @@ fn is_repetitive(plan: &LogicalPlan, index: usize) -> bool {
             input.schema().maybe_index_of_column(&column).is_some_and(|index| is_repetitive(input, index))
         }
         LogicalPlan::TableScan(scan) => {
-            let Ok(provider) = source_as_provider(&scan.source) else { return false };
-            let Some(table) = provider.as_ref().downcast_ref::<OverlayTable>() else { return false };
+            let Some(table) = scanned_provider::<OverlayTable>(scan) else { return false };
             let column = scan.projection.as_ref().map_or(index, |columns| columns[index]);
             table.pinned().partitions.iter().any(|partition| has_few_values(partition, column))
         }

@@ -7,11 +7,12 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use arrow::datatypes::SchemaRef;
 use datafusion::catalog::{Session, TableProvider};
 use datafusion::common::{DFSchema, ToDFSchema};
+use datafusion::datasource::DefaultTableSource;
 use datafusion::error::Result;
 use datafusion::execution::context::ExecutionProps;
 use datafusion::logical_expr::expr_rewriter::unnormalize_col;
 use datafusion::logical_expr::physical_planning_context::PhysicalPlanningContext;
-use datafusion::logical_expr::{Expr, TableProviderFilterPushDown, TableType};
+use datafusion::logical_expr::{Expr, TableProviderFilterPushDown, TableScan, TableType};
 use datafusion::physical_expr::{PhysicalExpr, conjunction_opt, create_physical_expr};
 use datafusion::physical_plan::ExecutionPlan;
 use futures::future::{BoxFuture, ready};
@@ -44,6 +45,11 @@ pub struct OverlayTable {
     df_schema: DFSchema,
     /// The id for the next leaf. All tables of the query share this counter.
     next_leaf_id: Arc<AtomicU32>,
+}
+
+/// Returns the provider of the table that `scan` reads, if it is a `T`.
+pub(crate) fn scanned_provider<T: TableProvider>(scan: &TableScan) -> Option<&T> {
+    scan.source.as_ref().downcast_ref::<DefaultTableSource>()?.table_provider.as_ref().downcast_ref()
 }
 
 impl OverlayTable {

@@ -6,7 +6,7 @@ use std::sync::atomic::AtomicU32;
 use datafusion::catalog::TableProvider;
 use datafusion::common::TableReference;
 use datafusion::common::tree_node::TreeNodeRecursion;
-use datafusion::datasource::{provider_as_source, source_as_provider};
+use datafusion::datasource::provider_as_source;
 use datafusion::error::Result;
 use datafusion::logical_expr::{LogicalPlan, TableScan, TableSource};
 use overlay_cluster::routing::TableId;
@@ -18,8 +18,8 @@ use overlay_sql::NamedSchema;
 use overlay_sql::error::unknown_table;
 use overlay_sql::walk::PlanWalk;
 
-use crate::tables::provider::OverlayTable;
-use crate::tables::series_view::with_series_view;
+use crate::tables::provider::{OverlayTable, scanned_provider};
+use crate::tables::series_view::SeriesViewProvider;
 
 /// The most rows of a lookup table. Joining that many on one thread takes about a millisecond.
 const LOOKUP_ROWS_MAX: u64 = 1 << 16;
@@ -68,8 +68,7 @@ impl QueryTable {
 /// Returns whether `scan` reads a stored table, as opposed to a description or a generated series that has the
 /// same name.
 pub fn reads_stored_table(scan: &TableScan) -> bool {
-    let provider = source_as_provider(&scan.source);
-    provider.is_ok_and(|provider| provider.as_ref().downcast_ref::<OverlayTable>().is_some())
+    scanned_provider::<OverlayTable>(scan).is_some()
 }
 
 /// Returns whether `plan` reads one large table, and otherwise only small ones, of which there is at least one. This
@@ -94,8 +93,7 @@ pub(crate) fn has_lookup_tables(plan: &LogicalPlan) -> bool {
 
 /// Returns the row count of the table that `scan` reads, or `None` unless it is a stored table with statistics.
 pub(crate) fn stored_rows(scan: &TableScan) -> Option<u64> {
-    let provider = source_as_provider(&scan.source).ok()?;
-    let table = provider.as_ref().downcast_ref::<OverlayTable>()?;
+    let table = scanned_provider::<OverlayTable>(scan)?;
     table.pinned().partitions.iter().map(PinnedPartition::rows).sum()
 }
 
@@ -192,7 +190,9 @@ impl QueryTables {
             let LogicalPlan::TableScan(scan) = node else { return Ok(TreeNodeRecursion::Continue) };
             let rows = match self.by_name(&scan.table_name).filter(|_| reads_stored_table(scan)) {
                 Some(entry) => Some(entry.table.estimate_scan_rows(&scan.filters, scan.fetch)),
-                None => with_series_view(scan, |view| view.estimate_scanned_rows(&scan.filters)),
+                None => {
+                    scanned_provider::<SeriesViewProvider>(scan).map(|view| view.estimate_scanned_rows(&scan.filters))
+                }
             };
             if let Some(rows) = rows {
                 total_rows = total_rows.zip(rows?).map(|(total, rows)| total + rows);

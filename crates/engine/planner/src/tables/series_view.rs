@@ -11,7 +11,6 @@ use arrow::datatypes::SchemaRef;
 use datafusion::catalog::{Session, TableProvider};
 use datafusion::common::tree_node::{Transformed, TransformedResult};
 use datafusion::common::{Column, Result, ScalarValue, ToDFSchema, internal_datafusion_err};
-use datafusion::datasource::source_as_provider;
 use datafusion::logical_expr::expr_rewriter::unnormalize_col;
 use datafusion::logical_expr::simplify::SimplifyContext;
 use datafusion::logical_expr::utils::disjunction;
@@ -39,6 +38,7 @@ use overlay_sql::walk::{Walk, any_node};
 
 use crate::tables::comparison::{Comparison, Pass};
 use crate::tables::provider::OverlayTable;
+use crate::tables::provider::scanned_provider;
 use crate::tables::string_in_list::matching_strings;
 
 /// The definition of such a view, or of a part of its rows.
@@ -188,14 +188,9 @@ fn instant(unix_s: i64) -> ScalarValue {
     ScalarValue::TimestampSecond(Some(unix_s), Some("UTC".into()))
 }
 
-/// Applies `inspect` to the view that `scan` reads, if it reads one.
-pub(crate) fn with_series_view<T>(scan: &TableScan, inspect: impl FnOnce(&SeriesViewProvider) -> T) -> Option<T> {
-    source_as_provider(&scan.source).ok()?.as_ref().downcast_ref().map(inspect)
-}
-
 /// Returns whether `scan` reads a [`SeriesView`].
 pub(crate) fn reads_series_view(scan: &TableScan) -> bool {
-    with_series_view(scan, |_| ()).is_some()
+    scanned_provider::<SeriesViewProvider>(scan).is_some()
 }
 
 /// Returns whether a plan or one of its subqueries reads a [`SeriesView`].
