@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, AsArray, MutableArrayData, RecordBatch, RecordBatchOptions, make_array};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
+use arrow::error::ArrowError;
 use datafusion::common::Result;
 
 /// The number of rows in an output batch. It is DataFusion's default.
@@ -14,10 +15,16 @@ pub fn schema_of(types: impl Iterator<Item = DataType>) -> SchemaRef {
     Arc::new(Schema::new(types.map(|data_type| Field::new("", data_type, true)).collect::<Vec<_>>()))
 }
 
+/// Builds a batch, which may have no columns.
+pub fn new_batch(schema: &SchemaRef, columns: Vec<ArrayRef>, rows: usize) -> Result<RecordBatch, ArrowError> {
+    let options = RecordBatchOptions::new().with_row_count(Some(rows));
+    RecordBatch::try_new_with_options(Arc::clone(schema), columns, &options)
+}
+
 /// Builds a batch whose columns are used only by position.
 pub(crate) fn batch_of(columns: Vec<ArrayRef>, rows: usize) -> Result<RecordBatch> {
     let schema = schema_of(columns.iter().map(|column| column.data_type().clone()));
-    Ok(RecordBatch::try_new_with_options(schema, columns, &RecordBatchOptions::new().with_row_count(Some(rows)))?)
+    Ok(new_batch(&schema, columns, rows)?)
 }
 
 /// Splits rows into batches of their own memory. A consumer that retains a slice is charged for its whole buffer.
@@ -37,7 +44,6 @@ pub(crate) fn split_into_batches(rows: RecordBatch) -> impl Iterator<Item = Resu
             })
         };
         let columns = rows.columns().iter().map(copy).collect::<Result<_>>()?;
-        let options = RecordBatchOptions::new().with_row_count(Some(len));
-        Ok(RecordBatch::try_new_with_options(rows.schema(), columns, &options)?)
+        Ok(new_batch(rows.schema_ref(), columns, len)?)
     })
 }

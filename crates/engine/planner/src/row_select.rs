@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, BooleanArray, RecordBatch, RecordBatchOptions};
+use arrow::array::{BooleanArray, RecordBatch};
 use arrow::compute::{cast, filter_record_batch};
 use arrow::datatypes::{Field, Schema, SchemaRef};
 use datafusion::catalog::{
@@ -21,6 +21,7 @@ use datafusion::physical_expr::{PhysicalExpr, create_physical_expr};
 use futures::FutureExt;
 use overlay_columnar::decode_dictionaries::plain_schema;
 use overlay_core::api::request::{CATALOG, SCHEMA};
+use overlay_engine::batches::new_batch;
 use overlay_sql::policy;
 use overlay_sql::semantics::output_names::with_unique_names;
 use overlay_sql::walk::{Walk, any_node};
@@ -107,13 +108,13 @@ impl RowSelect {
         let scanned = input.project(&self.columns)?;
         let columns = scanned.columns().iter().zip(self.scanned.fields());
         let columns = columns.map(|(column, field)| cast(column, field.data_type())).collect::<Result<_, _>>()?;
-        let mut rows = batch(&self.scanned, columns, input.num_rows())?;
+        let mut rows = new_batch(&self.scanned, columns, input.num_rows())?;
         let mut kept = None;
         for step in &self.steps {
             let evaluate = |expr: &Arc<dyn PhysicalExpr>| expr.evaluate(&rows)?.into_array(rows.num_rows());
             rows = match step {
                 Step::Project(exprs, schema) => {
-                    batch(schema, exprs.iter().map(evaluate).collect::<Result<_>>()?, rows.num_rows())?
+                    new_batch(schema, exprs.iter().map(evaluate).collect::<Result<_>>()?, rows.num_rows())?
                 }
                 Step::Filter(condition) => {
                     let passed = evaluate(condition)?;
@@ -127,7 +128,7 @@ impl RowSelect {
                 }
             };
         }
-        Ok((batch(&self.schema, rows.columns().to_vec(), rows.num_rows())?, kept.map(BooleanArray::from)))
+        Ok((new_batch(&self.schema, rows.columns().to_vec(), rows.num_rows())?, kept.map(BooleanArray::from)))
     }
 
     /// Appends the steps of an optimized plan, and sets `schema` to their output.
@@ -207,15 +208,9 @@ fn session(planner: &Planner, input: &SchemaRef) -> Result<SessionState> {
     Ok(state)
 }
 
-/// Builds a batch, which may have no columns.
-fn batch(schema: &SchemaRef, columns: Vec<ArrayRef>, rows: usize) -> Result<RecordBatch> {
-    let options = RecordBatchOptions::new().with_row_count(Some(rows));
-    Ok(RecordBatch::try_new_with_options(Arc::clone(schema), columns, &options)?)
-}
-
 #[cfg(test)]
 mod tests {
-    use arrow::array::{AsArray, DictionaryArray, Int64Array};
+    use arrow::array::{ArrayRef, AsArray, DictionaryArray, Int64Array};
     use arrow::datatypes::{Int32Type, Int64Type};
 
     use super::*;

@@ -12,7 +12,7 @@ use std::collections::{BTreeSet, HashSet};
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 
-use arrow::array::{Int64Array, RecordBatch, RecordBatchOptions};
+use arrow::array::{Int64Array, RecordBatch};
 use arrow::datatypes::{DataType, Schema};
 use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNodeRecursion};
 use datafusion::common::{Result, ScalarValue, Statistics};
@@ -33,6 +33,7 @@ use parking_lot::Mutex;
 
 use super::unary_operator::unary_operator;
 use crate::aggregation::encode_as_integers;
+use crate::batches::batch_of;
 use crate::range_predicate::RangePredicate;
 use crate::scan::key_filter::KeyFilter;
 use crate::summary::ticks_of;
@@ -163,8 +164,7 @@ impl fmt::Display for LateCondition {
 
 /// Replaces each part that reads no column by its value. A part that fails is left to fail on a row that needs it.
 fn with_constants_evaluated(condition: Arc<dyn PhysicalExpr>) -> Result<Arc<dyn PhysicalExpr>> {
-    let options = RecordBatchOptions::new().with_row_count(Some(1));
-    let row = RecordBatch::try_new_with_options(Arc::new(Schema::empty()), Vec::new(), &options)?;
+    let row = batch_of(Vec::new(), 1)?;
     let evaluate = |part: &Arc<dyn PhysicalExpr>| ScalarValue::try_from_array(&part.evaluate(&row)?.into_array(1)?, 0);
     let rewritten = condition.transform_down(|part| {
         let is_constant = collect_columns(&part).is_empty() && has_subquery(&part);

@@ -16,9 +16,7 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use arrow::array::{
-    Array, ArrayRef, AsArray, DictionaryArray, Int32Array, Int64Array, RecordBatch, RecordBatchOptions,
-};
+use arrow::array::{Array, ArrayRef, AsArray, DictionaryArray, Int32Array, Int64Array, RecordBatch};
 use arrow::buffer::{BooleanBuffer, Buffer};
 use arrow::compute::take;
 use arrow::datatypes::{ArrowNativeType, Field, Int32Type, Schema, SchemaRef};
@@ -39,6 +37,7 @@ use super::key_condition::KeyCondition;
 use super::memo::Memo;
 use super::predicate::project_expr;
 use crate::aggregation::is_cheap_row_expression;
+use crate::batches::new_batch;
 use crate::lookup::Lookup;
 use crate::range_predicate::{RangePredicate, Term};
 
@@ -439,5 +438,5 @@ pub(super) fn with_used_entries(
         _ => Ok(Arc::clone(column)),
     };
     let columns = columns.iter().map(reduce).collect::<Result<_, ArrowError>>()?;
-    RecordBatch::try_new_with_options(schema, columns, &RecordBatchOptions::new().with_row_count(Some(rows)))
+    new_batch(&schema, columns, rows)
 }

@@ -4,7 +4,7 @@ use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, AsArray, Int64Array, RecordBatch, RecordBatchOptions, UInt32Array};
+use arrow::array::{Array, ArrayRef, AsArray, Int64Array, RecordBatch, UInt32Array};
 use arrow::buffer::NullBuffer;
 use arrow::compute::{filter_record_batch, take};
 use arrow::datatypes::SchemaRef;
@@ -19,7 +19,7 @@ use super::buffer::{Pass, SeriesRows};
 use super::window::sort_by_keys;
 use super::{Batches, SeriesOperation};
 use crate::aggregation::encode_as_integers;
-use crate::batches::{BATCH_ROWS, batch_of};
+use crate::batches::{BATCH_ROWS, batch_of, new_batch};
 
 /// Marks a left row that has no partner.
 const NO_ROW: u32 = u32::MAX;
@@ -81,9 +81,7 @@ impl SeriesJoin {
             };
             columns.iter().map(take_column).collect::<Result<Vec<ArrayRef>, _>>()
         };
-        let options = RecordBatchOptions::new().with_row_count(Some(rows));
-        let output =
-            RecordBatch::try_new_with_options(Arc::clone(&self.schema), take_columns(&self.columns)?, &options)?;
+        let output = new_batch(&self.schema, take_columns(&self.columns)?, rows)?;
         let Some(filter) = &self.filter else { return Ok(output) };
         let operands = batch_of(take_columns(filter.column_indices())?, rows)?;
         let mask = filter.expression().evaluate(&operands)?.into_array(rows)?;

@@ -4,7 +4,7 @@ use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, AsArray, BooleanArray, NullArray, RecordBatch, RecordBatchOptions, UInt32Array};
+use arrow::array::{ArrayRef, AsArray, BooleanArray, NullArray, RecordBatch, UInt32Array};
 use arrow::compute::{FilterBuilder, concat_batches, take, take_record_batch};
 use arrow::datatypes::{Schema, SchemaRef, UInt32Type};
 use datafusion::common::{Result, internal_err};
@@ -19,7 +19,7 @@ use super::buffer::{Pass, SeriesInput, SeriesRows, pack};
 use super::window::sort_by_keys;
 use super::{Batches, LookupTarget, SeriesExec, SeriesOperation, flatten};
 use crate::aggregation::encode_as_integers;
-use crate::batches::{BATCH_ROWS, batch_of, split_into_batches};
+use crate::batches::{BATCH_ROWS, batch_of, new_batch, split_into_batches};
 
 /// The memory that a reducer and its output may use per input row.
 const ROW_BYTES: usize = 160;
@@ -237,8 +237,7 @@ impl SeriesReduction {
                 (None, None) => internal_err!("{self} does not compute {}", field.name()),
             }
         });
-        let options = RecordBatchOptions::new().with_row_count(Some(rows.num_rows()));
-        Ok(RecordBatch::try_new_with_options(Arc::clone(&self.schema), columns.collect::<Result<_>>()?, &options)?)
+        Ok(new_batch(&self.schema, columns.collect::<Result<_>>()?, rows.num_rows())?)
     }
 }
 

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 
-use arrow::array::{RecordBatch, RecordBatchOptions};
+use arrow::array::RecordBatch;
 use arrow::datatypes::{Field, Schema, SchemaRef};
 use datafusion::catalog::Session;
 use datafusion::common::tree_node::TreeNodeRecursion;
@@ -28,6 +28,7 @@ use futures::future::{BoxFuture, Shared, ready};
 use futures::stream::{self, BoxStream};
 use futures::{FutureExt, StreamExt, TryStreamExt};
 use overlay_columnar::array_size::batch_bytes;
+use overlay_engine::batches::new_batch;
 use overlay_engine::execution::unary_operator::{gathers_input, single_partition, unary_operator};
 use overlay_sql::syntax::materialize::Materialize;
 use parking_lot::Mutex;
@@ -126,8 +127,7 @@ async fn read(evaluation: Evaluation, schema: SchemaRef) -> Result<BoxStream<'st
     let rows = evaluation.await.map_err(DataFusionError::Shared)?;
     let batches = (0..rows.batches.len()).map(move |index| -> Result<RecordBatch> {
         let batch = &rows.batches[index];
-        let options = RecordBatchOptions::new().with_row_count(Some(batch.num_rows()));
-        Ok(RecordBatch::try_new_with_options(Arc::clone(&schema), batch.columns().to_vec(), &options)?)
+        Ok(new_batch(&schema, batch.columns().to_vec(), batch.num_rows())?)
     });
     Ok(stream::iter(batches).boxed())
 }

@@ -37,8 +37,7 @@ use overlay_sql::time_ranges::{IN_LIST_LEN_MAX, to_time_ranges};
 use overlay_sql::walk::{Walk, any_node};
 
 use crate::tables::comparison::{Comparison, Pass};
-use crate::tables::provider::OverlayTable;
-use crate::tables::provider::scanned_provider;
+use crate::tables::provider::{OverlayTable, scanned_provider};
 use crate::tables::string_in_list::matching_strings;
 
 /// The definition of such a view, or of a part of its rows.

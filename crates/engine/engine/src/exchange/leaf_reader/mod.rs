@@ -33,6 +33,7 @@ use super::coverage::{Gap, LeafEnd, PartitionOutcome};
 use super::partition_map::PartitionMap;
 use super::scan_relay::ScanStream;
 use super::zone_deduplication::{ZoneDisposition, ZoneTracker};
+use crate::batches::new_batch;
 use crate::message::{BranchFailure, PartialStage, ScanMessage, ScanRequest, ZoneAccess, ZonePayload, ZoneResult};
 use crate::scan::Output;
 use crate::segment::Boundaries;
@@ -431,8 +432,7 @@ impl LeafReader {
             return Err(mismatch());
         }
         // Schema metadata may change in transit, so restore the schema that the plan declares.
-        let options = RecordBatchOptions::new().with_row_count(Some(batch.num_rows()));
-        RecordBatch::try_new_with_options(Arc::clone(&self.spec.schema), batch.columns().to_vec(), &options)
+        new_batch(&self.spec.schema, batch.columns().to_vec(), batch.num_rows())
             .map(|batch| Some(batch.into()))
             .map_err(|error| error.to_string())
     }

@@ -2,9 +2,7 @@
 
 use std::sync::Arc;
 
-use arrow::array::{
-    Array, ArrayRef, AsArray, RecordBatch, RecordBatchOptions, StringArray, UInt32Array, new_null_array,
-};
+use arrow::array::{Array, ArrayRef, AsArray, RecordBatch, StringArray, UInt32Array, new_null_array};
 use arrow::buffer::{BooleanBuffer, NullBuffer, OffsetBuffer};
 use arrow::compute::{BatchCoalescer, cast, filter, take};
 use arrow::datatypes::{SchemaRef, UInt32Type};
@@ -19,7 +17,7 @@ use futures::TryStreamExt;
 
 use super::build::BuildSide;
 use super::strings::RecentIds;
-use crate::batches::BATCH_ROWS;
+use crate::batches::{BATCH_ROWS, new_batch};
 
 /// The number of steps without a new input batch or a result after which a join yields.
 const STEPS_PER_YIELD: usize = 4;
@@ -177,8 +175,7 @@ impl Probe {
             };
             arrays.push(if array.data_type() == field.data_type() { array } else { cast(&array, field.data_type())? });
         }
-        let options = RecordBatchOptions::new().with_row_count(Some(count));
-        Ok(RecordBatch::try_new_with_options(Arc::clone(schema), arrays, &options)?)
+        Ok(new_batch(schema, arrays, count)?)
     }
 }
 
