@@ -13,7 +13,6 @@ use arrow::datatypes::{
 };
 use arrow::error::ArrowError;
 use datafusion::common::Result;
-use datafusion::logical_expr::expr::ScalarFunction;
 use datafusion::logical_expr::{Expr, ScalarUDF};
 use overlay_columnar::float_order::canonical_floats;
 use overlay_columnar::text::values::as_intervals;
@@ -63,7 +62,7 @@ pub fn functions() -> impl Iterator<Item = Arc<ScalarUDF>> {
 impl CanonicalForm {
     /// Wraps `expr` in a conversion to this representation.
     pub fn wrap(self, expr: Expr) -> Expr {
-        Expr::ScalarFunction(ScalarFunction::new_udf(Arc::clone(&FUNCTIONS[self as usize]), vec![expr]))
+        FUNCTIONS[self as usize].call(vec![expr])
     }
 
     /// Removes this conversion from `expr`. Returns any other expression unchanged.

@@ -10,9 +10,8 @@ use arrow::compute::try_binary;
 use arrow::datatypes::{DataType, Float64Type, IntervalMonthDayNano, IntervalMonthDayNanoType};
 use arrow::error::ArrowError;
 use datafusion::common::{DFSchema, Result};
-use datafusion::logical_expr::expr::ScalarFunction;
 use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr};
-use datafusion::logical_expr::{Expr, ExprSchemable, ScalarUDF, cast, lit};
+use datafusion::logical_expr::{ExprSchemable, ScalarUDF, cast, lit};
 use datafusion::sql::sqlparser::ast::BinaryOperator;
 
 use crate::canonical::CanonicalForm;
@@ -58,7 +57,7 @@ impl ExprPlanner for IntervalMultiplyPlanner {
         };
         let is_duration = matches!(interval_type, DataType::Duration(_));
         let args = vec![if is_duration { CanonicalForm::Days.wrap(interval) } else { interval }, factor];
-        Ok(PlannerResult::Planned(Expr::ScalarFunction(ScalarFunction::new_udf(function(), args))))
+        Ok(PlannerResult::Planned(function().call(args)))
     }
 }
 

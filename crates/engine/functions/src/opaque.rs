@@ -7,7 +7,6 @@ use std::sync::{Arc, LazyLock};
 
 use arrow::datatypes::{DataType, FieldRef};
 use datafusion::common::{Result, internal_datafusion_err};
-use datafusion::logical_expr::expr::ScalarFunction;
 use datafusion::logical_expr::{
     ColumnarValue, Expr, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility,
 };
@@ -26,7 +25,7 @@ pub fn function() -> Arc<ScalarUDF> {
 /// Hides `value` from the optimizer and makes it depend on `columns`.
 pub fn opaque(value: Expr, columns: impl IntoIterator<Item = Expr>) -> Expr {
     let args = std::iter::once(value).chain(columns).collect();
-    Expr::ScalarFunction(ScalarFunction::new_udf(function(), args))
+    function().call(args)
 }
 
 #[derive(Debug, PartialEq, Eq, Hash)]

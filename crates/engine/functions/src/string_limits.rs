@@ -237,13 +237,10 @@ pub fn rewrite(expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> {
         Expr::BinaryExpr(BinaryExpr { left, op: Operator::StringConcat, right })
             if is_string(&left) && is_string(&right) =>
         {
-            Ok(Transformed::yes(Expr::ScalarFunction(ScalarFunction::new_udf(function(), vec![*left, *right]))))
+            Ok(Transformed::yes(function().call(vec![*left, *right])))
         }
         Expr::ScalarFunction(ScalarFunction { func, args }) if growth(func.name()).is_some() && !is_wrapped(&func) => {
-            Ok(Transformed::yes(Expr::ScalarFunction(ScalarFunction::new_udf(
-                wrap_function(func, invoke_bounded),
-                args,
-            ))))
+            Ok(Transformed::yes(wrap_function(func, invoke_bounded).call(args)))
         }
         other => Ok(Transformed::no(other)),
     }

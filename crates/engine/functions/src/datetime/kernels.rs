@@ -9,7 +9,6 @@ use arrow::array::{
     Array, ArrayRef, AsArray, Float64Array, Int64Array, IntervalMonthDayNanoArray, ListArray, StringArray,
 };
 use arrow::buffer::{NullBuffer, OffsetBuffer};
-use arrow::compute::{CastOptions, cast_with_options};
 use arrow::datatypes::{
     DataType, Float64Type, Int64Type, IntervalMonthDayNanoType, TimestampMicrosecondType, TimestampNanosecondType,
 };
@@ -316,7 +315,7 @@ fn zip_non_null<A, B>(left: ArgumentValues<A>, right: ArgumentValues<B>) -> Argu
 }
 
 fn checked_cast(values: &dyn Array, to: &DataType) -> Result<ArrayRef> {
-    Ok(cast_with_options(values, to, &CastOptions { safe: false, ..CastOptions::default() })?)
+    Ok(crate::exact_cast(values, to)?)
 }
 
 pub(super) fn micros_or_integers(values: &ArrayRef) -> Result<ArgumentValues<i64>> {

@@ -24,7 +24,6 @@ use std::sync::{Arc, LazyLock};
 use arrow::array::ArrayRef;
 use arrow::datatypes::{DataType, Field, FieldRef, TimeUnit};
 use datafusion::common::{Result, ScalarValue, internal_err};
-use datafusion::logical_expr::expr::ScalarFunction;
 use datafusion::logical_expr::simplify::{ExprSimplifyResult, SimplifyContext};
 use datafusion::logical_expr::{
     ColumnarValue, Expr, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility, lit,
@@ -115,7 +114,7 @@ pub fn functions() -> impl Iterator<Item = Arc<ScalarUDF>> {
 /// Returns a call of one of these functions.
 pub fn call(name: &str, args: Vec<Expr>) -> Result<Expr> {
     match functions().find(|function| function.name() == name) {
-        Some(function) => Ok(Expr::ScalarFunction(ScalarFunction::new_udf(function, args))),
+        Some(function) => Ok(function.call(args)),
         None => internal_err!("date/time function {name} does not exist"),
     }
 }

@@ -10,7 +10,6 @@ use std::sync::Arc;
 use arrow::datatypes::DataType;
 use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, Result, ScalarValue};
-use datafusion::logical_expr::expr::ScalarFunction;
 use datafusion::logical_expr::{
     AggregateUDF, BinaryExpr, Expr, ExprSchemable, Operator, WindowFunctionDefinition, cast, lit,
 };
@@ -80,7 +79,7 @@ fn build_operation(checked: CheckedOperator, left: Expr, right: Expr, columns: &
             let unchecked = Expr::BinaryExpr(BinaryExpr::new(Box::new(left), checked.operator(), Box::new(right)));
             Transformed::new_transformed(unchecked, !are_both_int64)
         }
-        false => Transformed::yes(Expr::ScalarFunction(ScalarFunction::new_udf(checked.function(), vec![left, right]))),
+        false => Transformed::yes(checked.function().call(vec![left, right])),
     })
 }
 
