@@ -15,7 +15,7 @@ use overlay_core::air_index::AirIndex;
 use overlay_functions::sql_err;
 
 use super::nowcast::{WINDOW_HOURS, nowcast};
-use super::scalar::finite;
+use super::scalar::{finite, text};
 use super::window::{self, Arguments};
 
 const NAME: &str = "index_mean";
@@ -192,11 +192,6 @@ fn evaluate(columns: &[ArrayRef]) -> Result<Option<f64>> {
         micrograms: unit.and_then(|unit| unit.scale(1.0, Unit::MICROGRAMS)).unwrap_or(1.0),
     };
     Ok(series.latest_mean(Averaging::of(index, text(parameter, newest)), lag_max))
-}
-
-/// Returns the string of a row, which is empty for NULL.
-fn text(column: &ArrayRef, row: usize) -> &str {
-    if column.is_valid(row) { column.as_string::<i32>().value(row) } else { "" }
 }
 
 #[cfg(test)]

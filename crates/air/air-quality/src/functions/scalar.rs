@@ -147,6 +147,11 @@ pub fn finite(column: &Float64Array, row: usize) -> Option<f64> {
     column.is_valid(row).then(|| column.value(row)).filter(|value| value.is_finite())
 }
 
+/// Returns the string of a row, which is empty for NULL.
+pub fn text(column: &ArrayRef, row: usize) -> &str {
+    if column.is_valid(row) { column.as_string::<i32>().value(row) } else { "" }
+}
+
 /// Returns the values of a column, with NaN for NULL.
 pub fn values_or_nan(column: &Float64Array) -> Cow<'_, [f64]> {
     if column.null_count() == 0 {

@@ -6,6 +6,8 @@ use arrow::datatypes::{DataType, Float64Type, Int32Type, Int64Type};
 use arrow::error::ArrowError;
 use overlay_air_rules::public_air::Correction;
 
+use crate::functions::scalar::text;
+
 /// A checked hour of one site and pollutant.
 pub struct PublicHour<'a> {
     pub site_id: &'a str,
@@ -65,11 +67,6 @@ pub fn read(rows: &RecordBatch, mut visit: impl FnMut(PublicHour<'_>)) -> Result
 
 fn column(rows: &RecordBatch, name: &str, data_type: &DataType) -> Result<ArrayRef, ArrowError> {
     cast(rows.column(rows.schema_ref().index_of(name)?), data_type)
-}
-
-/// Returns an empty string for NULL.
-fn text(column: &ArrayRef, row: usize) -> &str {
-    if column.is_valid(row) { column.as_string::<i32>().value(row) } else { "" }
 }
 
 fn integer(column: &ArrayRef, row: usize) -> Option<i32> {

@@ -2,9 +2,8 @@
 //!
 //! Invariant: for a positive slope, the result is continuous and never falls as the mean rises.
 
-use crate::checks::{Status, is_particles};
+use crate::checks::{Status, particle_micrograms};
 use crate::indices::{purpleair_cf_1, purpleair_pm25};
-use crate::units::Unit;
 
 /// The relative humidity in percent that replaces a missing one for particles, as in EPA's tool ASNAT. It changes EPA's
 /// correction by at most 4.3 µg/m³.
@@ -116,10 +115,7 @@ impl Line {
 impl Instrument {
     /// Describes a sensor by the columns of `TABLE_checked` that have these names.
     pub fn new(parameter: &str, unit: &str, correction: Option<&str>) -> Instrument {
-        let mut micrograms = None;
-        if is_particles(parameter) {
-            micrograms = unit.parse::<Unit>().ok().and_then(|unit| unit.scale(1.0, Unit::MICROGRAMS));
-        }
+        let micrograms = particle_micrograms(parameter, unit);
         Instrument { micrograms, curve: Curve::of(parameter, correction), is_corrected: correction.is_some() }
     }
 

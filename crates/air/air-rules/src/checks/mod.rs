@@ -146,10 +146,7 @@ pub struct Limits {
 impl Limits {
     /// Combines the declared `checks` and interval with the defaults for a parameter and unit.
     pub fn new(parameter: &str, unit: &str, checks: &Checks, interval_s: Option<u32>, is_agency: bool) -> Limits {
-        let mut micrograms = None;
-        if is_particles(parameter) {
-            micrograms = unit.parse::<Unit>().ok().and_then(|unit| unit.scale(1.0, Unit::MICROGRAMS));
-        }
+        let micrograms = particle_micrograms(parameter, unit);
         let gas = GasLimits::of(parameter, unit);
         let stuck_floor = match &gas {
             Some(gas) => Some(gas.stuck_floor),
@@ -496,6 +493,11 @@ pub fn mark_calm_directions(directions: &mut [Reading<'_>], speeds: &[Reading<'_
 /// Returns whether a parameter is a size class of particles, such as PM2.5.
 pub fn is_particles(parameter: &str) -> bool {
     parameter.starts_with("PM")
+}
+
+/// Returns the size of `unit` in µg/m³, if `parameter` is particulate matter and the unit is by mass.
+pub(crate) fn particle_micrograms(parameter: &str, unit: &str) -> Option<f64> {
+    if is_particles(parameter) { unit.parse::<Unit>().ok()?.scale(1.0, Unit::MICROGRAMS) } else { None }
 }
 
 /// Counts the ascending `times` that are at least `spacing_s` after the last counted one.
