@@ -21,6 +21,7 @@ use arrow::compute::{FilterBuilder, cast, take};
 use arrow::datatypes::{DataType, Date32Type, Decimal128Type, Float32Type, Float64Type, Int64Type, TimeUnit};
 use chrono::LocalResult::{self, Ambiguous, Single};
 use overlay_columnar::ordered;
+use overlay_columnar::text::values::unit_nanos;
 use overlay_core::stats::unix_seconds;
 
 use crate::read::staged::Loaded;
@@ -331,12 +332,7 @@ fn ticks(
         None if !has_time_zone => (moment.seconds, None),
         None => to_utc(moment.seconds, settings.time_zone)?,
     };
-    let tick_nanoseconds: u32 = match unit {
-        TimeUnit::Second => 1_000_000_000,
-        TimeUnit::Millisecond => 1_000_000,
-        TimeUnit::Microsecond => 1_000,
-        TimeUnit::Nanosecond => 1,
-    };
+    let tick_nanoseconds = unit_nanos(unit) as u32;
     if !moment.nanoseconds.is_multiple_of(tick_nanoseconds) {
         return Err("the time has more fractional digits than the column");
     }
