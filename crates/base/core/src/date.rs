@@ -123,6 +123,12 @@ impl DateRange {
     /// All dates from year 0 to year 9999.
     pub const ALL: DateRange = DateRange { from: Date(-719_528), to: Date(2_932_896) };
 
+    /// Returns the range between two optional bounds, or `None` if both are missing.
+    pub fn from_bounds(from: Option<Date>, to: Option<Date>) -> Option<DateRange> {
+        (from.is_some() || to.is_some())
+            .then(|| DateRange { from: from.unwrap_or(DateRange::ALL.from), to: to.unwrap_or(DateRange::ALL.to) })
+    }
+
     /// Returns whether the range contains `date`.
     pub fn contains(&self, date: Date) -> bool {
         self.from <= date && date <= self.to

@@ -10,7 +10,7 @@ use overlay_core::api::response::{
 };
 use overlay_core::api::write::WriteRequest;
 use overlay_core::time_zone::TimeZone;
-use overlay_core::{Date, DateRange, Link};
+use overlay_core::{DateRange, Link};
 
 use super::{Wire, message, representation, required};
 use crate::chunk_batch::ChunkBatch;
@@ -128,10 +128,7 @@ pub fn spec_from_wire(request: wire::QueryRequest) -> Result<QuerySpec, Failure>
 }
 
 fn filter_from_wire(range: wire::RangeQuery) -> Result<RangeFilter, Failure> {
-    let from: Option<Date> = Wire::from_wire(range.date_start)?;
-    let to: Option<Date> = Wire::from_wire(range.date_end)?;
-    let dates = (from.is_some() || to.is_some())
-        .then(|| DateRange { from: from.unwrap_or(DateRange::ALL.from), to: to.unwrap_or(DateRange::ALL.to) });
+    let dates = DateRange::from_bounds(Wire::from_wire(range.date_start)?, Wire::from_wire(range.date_end)?);
     let bbox = match (range.lat_min, range.lon_min, range.lat_max, range.lon_max) {
         (None, None, None, None) => None,
         (south, west, north, east) => Some(BoundingBox {

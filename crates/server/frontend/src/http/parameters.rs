@@ -134,10 +134,7 @@ impl Parameters {
                 }
             }
         }
-        if from.is_some() || to.is_some() {
-            filter.dates =
-                Some(DateRange { from: from.unwrap_or(DateRange::ALL.from), to: to.unwrap_or(DateRange::ALL.to) });
-        }
+        filter.dates = DateRange::from_bounds(from, to);
         let circle = match (near, within) {
             (None, None) => Ok(None),
             (Some(near), Some(within)) => Circle::parse(&near, &within).map(Some),
