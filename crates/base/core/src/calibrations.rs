@@ -1,11 +1,11 @@
 //! The schema of `TABLE_calibrations`, a supporting table of dated corrections that the air-quality views of `TABLE`
 //! apply to hourly means.
 
-use arrow_schema::{DataType, TimeUnit};
+use arrow_schema::DataType;
 
 use crate::declaration::ColumnKind;
-use crate::supporting;
-use crate::table::{ColumnDef, ColumnRole, TableDefinition, TableSchema};
+use crate::supporting::{self, column, new_table, time_type};
+use crate::table::{ColumnDef, TableDefinition, TableSchema};
 
 /// The maximum number of calibrations of a table, which holds the daily fits of ten makes for ten years. Every query of
 /// a checked view reads them all.
@@ -21,9 +21,7 @@ pub fn table_name(table: &str) -> String {
 
 /// Returns the schema of a new table. It has no time column, so every node stores it.
 pub fn table() -> TableSchema {
-    let column = |name, data_type, text| ColumnDef::new(name, data_type, ColumnRole::Field).described(text);
-    let time_type = || DataType::Timestamp(TimeUnit::Microsecond, Some("UTC".into()));
-    let columns = vec![
+    new_table(vec![
         column("site_id", DataType::Utf8, "the site, as the views name it, or null for all"),
         ColumnDef { nullable: false, ..column("parameter", DataType::Utf8, "the parameter") },
         column("from_utc", time_type(), "the row covers hours that start at or after this time; null for no limit"),
@@ -41,8 +39,7 @@ pub fn table() -> TableSchema {
         column("make", DataType::Utf8, "limits a row for all sites to the sensors of one make"),
         column("error_low", DataType::Float64, "the lower end of the 90% interval of ln(value + 5), as an offset"),
         column("error_high", DataType::Float64, "the upper end of that interval; null if the error is unknown"),
-    ];
-    TableSchema::new(TableDefinition { columns, ..TableDefinition::default() }).expect("the definition is valid")
+    ])
 }
 
 /// Checks that a table has the columns of a calibration. Those after `slope` are optional, and it may have others.

@@ -1,10 +1,10 @@
 //! The schema of `TABLE_flags`, a supporting table of rules that exclude readings from the air-quality views of `TABLE`.
 
-use arrow_schema::{DataType, TimeUnit};
+use arrow_schema::DataType;
 
 use crate::declaration::ColumnKind;
-use crate::supporting;
-use crate::table::{ColumnDef, ColumnRole, TableDefinition, TableSchema};
+use crate::supporting::{self, column, new_table, time_type};
+use crate::table::{ColumnDef, TableDefinition, TableSchema};
 
 /// The maximum number of rules of a table. Every query of a view reads them all.
 pub const RULES_MAX: u64 = 10_000;
@@ -27,9 +27,7 @@ pub fn table_name(table: &str) -> String {
 
 /// Returns the schema of a new table. It has no time column, so every node stores it.
 pub fn table() -> TableSchema {
-    let column = |name, data_type, text| ColumnDef::new(name, data_type, ColumnRole::Field).described(text);
-    let time_type = || DataType::Timestamp(TimeUnit::Microsecond, Some("UTC".into()));
-    let columns = vec![
+    new_table(vec![
         ColumnDef { nullable: false, ..column("site_id", DataType::Utf8, "the site, as the views name it") },
         column("parameter", DataType::Utf8, "the parameter, or null for all"),
         column("from_utc", time_type(), "the rule covers readings that start at or after this time; null for no limit"),
@@ -37,8 +35,7 @@ pub fn table() -> TableSchema {
         column("reason", DataType::Utf8, "why the readings are flagged"),
         column(CHANNEL, DataType::Utf8, "the variant or monitor_id of the readings, or null for all"),
         column(ACTION, DataType::Utf8, "confirm to overrule the neighbours, or null to exclude the readings"),
-    ];
-    TableSchema::new(TableDefinition { columns, ..TableDefinition::default() }).expect("the definition is valid")
+    ])
 }
 
 /// Checks that a table has the columns of a rule. It may have others.

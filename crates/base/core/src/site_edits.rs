@@ -1,10 +1,11 @@
 //! The schema of `TABLE_site_edits`, a supporting table whose rows change the names, positions and statuses that the
 //! air-quality views of `TABLE` give to its sites.
 
-use arrow_schema::{DataType, TimeUnit};
+use arrow_schema::DataType;
 
 use crate::declaration::ColumnKind;
-use crate::table::{ColumnDef, ColumnRole, TableDefinition, TableSchema};
+use crate::supporting::{self, column, new_table, time_type};
+use crate::table::{ColumnDef, TableDefinition, TableSchema};
 
 /// The maximum number of edits, and of rows in a declared table of sites. Every query of a view holds them in memory.
 pub const ROWS_MAX: u64 = 100_000;
@@ -17,14 +18,12 @@ pub const SITE_NAME: &str = "site_name";
 
 /// Returns the name of the table that has the edits of `table`. All versions, `NAME@…`, share the current edits.
 pub fn table_name(table: &str) -> String {
-    crate::supporting::SITE_EDITS.table_name(table)
+    supporting::SITE_EDITS.table_name(table)
 }
 
 /// Returns the schema of a new table. It has no time column, so every node stores it.
 pub fn table() -> TableSchema {
-    let column = |name, data_type, text| ColumnDef::new(name, data_type, ColumnRole::Field).described(text);
-    let time_type = || DataType::Timestamp(TimeUnit::Microsecond, Some("UTC".into()));
-    let columns = vec![
+    new_table(vec![
         ColumnDef { nullable: false, ..column("site_id", DataType::Utf8, "the site, as the views name it") },
         column("from_utc", time_type(), "the edit covers readings that start at or after this time; null for all"),
         column(SITE_NAME, DataType::Utf8, "the name; null leaves it unchanged"),
@@ -32,8 +31,7 @@ pub fn table() -> TableSchema {
         column("longitude", DataType::Float64, "degrees east; null leaves the position unchanged"),
         column("site_status", DataType::Utf8, "outdoor, indoor, private or retired; null leaves it unchanged"),
         ColumnDef { default: Some("now()".into()), ..column("edited_utc", time_type(), "when the edit was made") },
-    ];
-    TableSchema::new(TableDefinition { columns, ..TableDefinition::default() }).expect("the definition is valid")
+    ])
 }
 
 /// Checks that a table has the columns of an edit. It may have others.

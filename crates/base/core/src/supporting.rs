@@ -1,7 +1,9 @@
 //! The tables that belong to a network by their name: its [`flags`], [`calibrations`] and [`site_edits`]. They are not
 //! listed, its views read them for any token, and devices cannot write to them.
 
-use crate::table::{TableDefinition, TableSchema};
+use arrow_schema::{DataType, TimeUnit};
+
+use crate::table::{ColumnDef, ColumnRole, TableDefinition, TableSchema};
 use crate::{calibrations, flags, site_edits};
 
 /// A kind of supporting table.
@@ -40,6 +42,21 @@ pub const MOVING_KINDS: [SupportingKind; 2] = [FLAGS, CALIBRATIONS];
 /// Returns whether a table has the name and the columns of a supporting table.
 pub fn is_supporting(name: &str, table: &TableDefinition) -> bool {
     SupportingKind::of(name, table).is_some()
+}
+
+/// Returns the schema of a supporting table with `columns`.
+pub(crate) fn new_table(columns: Vec<ColumnDef>) -> TableSchema {
+    TableSchema::new(TableDefinition { columns, ..TableDefinition::default() }).expect("the definition is valid")
+}
+
+/// Defines a nullable column of a supporting table.
+pub(crate) fn column(name: &str, data_type: DataType, description: &str) -> ColumnDef {
+    ColumnDef::new(name, data_type, ColumnRole::Field).described(description)
+}
+
+/// Returns the type of the times in a supporting table.
+pub(crate) fn time_type() -> DataType {
+    DataType::Timestamp(TimeUnit::Microsecond, Some("UTC".into()))
 }
 
 impl SupportingKind {
