@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::io::Read;
-use std::sync::Arc;
 
 use axum::extract::{Request, State};
 use axum::http::{HeaderValue, StatusCode, header};
@@ -11,7 +10,7 @@ use bytes::Bytes;
 use flate2::read::GzDecoder;
 use parking_lot::Mutex;
 
-use super::HttpFrontend;
+use super::cluster::Frontend;
 use super::compression::accepts_gzip;
 use crate::ConsoleFiles;
 
@@ -19,7 +18,7 @@ use crate::ConsoleFiles;
 /// a copy would stay in memory for as long as its client does not read.
 static DECOMPRESSED: Mutex<BTreeMap<String, Bytes>> = Mutex::new(BTreeMap::new());
 
-pub(super) async fn serve(State(frontend): State<Arc<HttpFrontend>>, request: Request) -> Response {
+pub(super) async fn serve(State(frontend): Frontend, request: Request) -> Response {
     file(frontend.console, &request)
 }
 

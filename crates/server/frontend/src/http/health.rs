@@ -1,18 +1,18 @@
 //! The health check of the whole cluster, as this node sees it.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use serde_json::json;
 
-use super::{HttpFrontend, json_response};
+use super::cluster::Frontend;
+use super::json_response;
 
 /// Returns 503 if data is unavailable, or this node cannot store or back it up. The route is public, so the body
 /// contains no names.
-pub(super) async fn cluster_health(State(frontend): State<Arc<HttpFrontend>>) -> Response {
+pub(super) async fn cluster_health(State(frontend): Frontend) -> Response {
     let metrics = frontend.service.metrics();
     let missing: u64 = metrics.tables.iter().map(|table| table.partitions_missing).sum();
     let under_replicated: u64 = metrics.tables.iter().map(|table| table.partitions_under_replicated).sum();

@@ -1,28 +1,21 @@
 //! Serves `GET /api/v1/history`, which lists the changes of tables, and `POST /api/v1/undo/NAME`, which reverts one.
 //! `POST /api/v1/resume-retention/NAME` ends a pause of retention.
 
-use std::sync::Arc;
-
-use axum::extract::{Request, State};
+use axum::extract::State;
 use axum::http::StatusCode;
 use axum::http::request::Parts;
-use axum::response::{IntoResponse, Response};
+use axum::response::IntoResponse;
 use overlay_cluster::tables::History;
-use overlay_core::api::failure::Failure;
 use overlay_transport::credential::Credential;
 use overlay_transport::principal::Principal;
 use serde_json::{Value, json};
 
-use super::cluster::QueryString;
+use super::cluster::{Frontend, Outcome, QueryString};
 use super::parameters::parse_value;
-use super::{HttpFrontend, error_response, json_response, last_segment};
-
-pub(super) async fn list(State(frontend): State<Arc<HttpFrontend>>, request: Request) -> Response {
-    serve_list(&frontend, &request.into_parts().0).unwrap_or_else(|failure| error_response(&failure))
-}
+use super::{json_response, last_segment};
 
 /// Lists the retained changes of the parameter `table`, or without it the latest change of every table.
-fn serve_list(frontend: &HttpFrontend, head: &Parts) -> Result<Response, Failure> {
+pub(super) async fn list(State(frontend): Frontend, head: Parts) -> Outcome {
     let mut query = QueryString::parse(&head.uri)?;
     let table = query.take("table").ok();
     query.finish()?;
@@ -60,12 +53,7 @@ fn describe(table: &str, history: &History, changes_max: usize) -> Vec<Value> {
     changes.collect()
 }
 
-pub(super) async fn undo(State(frontend): State<Arc<HttpFrontend>>, request: Request) -> Response {
-    let (head, _) = request.into_parts();
-    serve_undo(&frontend, &head).await.unwrap_or_else(|failure| error_response(&failure))
-}
-
-async fn serve_undo(frontend: &HttpFrontend, head: &Parts) -> Result<Response, Failure> {
+pub(super) async fn undo(State(frontend): Frontend, head: Parts) -> Outcome {
     let mut query = QueryString::parse(&head.uri)?;
     let version = parse_value("version", &query.take("version")?)?;
     query.finish()?;
@@ -75,12 +63,7 @@ async fn serve_undo(frontend: &HttpFrontend, head: &Parts) -> Result<Response, F
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
-pub(super) async fn resume_retention(State(frontend): State<Arc<HttpFrontend>>, request: Request) -> Response {
-    let (head, _) = request.into_parts();
-    serve_resume_retention(&frontend, &head).await.unwrap_or_else(|failure| error_response(&failure))
-}
-
-async fn serve_resume_retention(frontend: &HttpFrontend, head: &Parts) -> Result<Response, Failure> {
+pub(super) async fn resume_retention(State(frontend): Frontend, head: Parts) -> Outcome {
     let mut query = QueryString::parse(&head.uri)?;
     let now_ms = parse_value("now_ms", &query.take("now_ms")?)?;
     query.finish()?;

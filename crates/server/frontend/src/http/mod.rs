@@ -40,6 +40,7 @@ use std::time::Duration;
 use axum::Router;
 use axum::body::{Body, BodyDataStream};
 use axum::extract::{Request, State};
+use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, Version, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
@@ -57,8 +58,10 @@ use overlay_transport::REQUEST_BYTES_MAX;
 use overlay_transport::access_policy::{self, ApiKind};
 use overlay_transport::connector::Caller;
 use overlay_transport::grpc_status::find_failure;
+use overlay_transport::objects::{ObjectRequest, Objects};
 use overlay_transport::principal::Principal;
 use overlay_transport::statement_outcome::StatementOutcome;
+use serde::de::DeserializeOwned;
 use serde_json::json;
 use tokio::sync::Semaphore;
 
@@ -69,6 +72,7 @@ use crate::air::networks::NetworkService;
 use crate::air::public::PublicPages;
 use crate::objects::ObjectForwarder;
 use byte_ranges::{ByteSelection, RangeReaders, ReaderKey, has_if_match, range_failure};
+use cluster::Frontend;
 use compression::BodyCoding;
 use encoded_result::EncodedResult;
 use formats::RowEncoder;
@@ -96,7 +100,7 @@ pub(crate) struct HttpFrontend {
     service: Service,
     pub(crate) imports: Imports,
     operator: Operator,
-    pub(crate) objects: Arc<dyn ObjectForwarder>,
+    objects: Arc<dyn ObjectForwarder>,
     pub(crate) public: Arc<dyn PublicPages>,
     pub(crate) networks: Arc<dyn NetworkService>,
     pub(crate) console: ConsoleFiles,
@@ -201,17 +205,17 @@ pub(crate) fn last_segment(uri: &Uri) -> &str {
 }
 
 /// Returns 200 only in the `ready` state, in which a load balancer may send queries to the node.
-async fn ready(State(frontend): State<Arc<HttpFrontend>>) -> (StatusCode, String) {
+async fn ready(State(frontend): Frontend) -> (StatusCode, String) {
     let state = frontend.service.node_status().state;
     let code = if state == "ready" { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     (code, state + "\n")
 }
 
-async fn status(State(frontend): State<Arc<HttpFrontend>>, request: Request) -> Response {
+async fn status(State(frontend): Frontend, request: Request) -> Response {
     json_response(&Principal::of(request.extensions()).restrict_status(frontend.service.node_status()))
 }
 
-async fn metrics(State(frontend): State<Arc<HttpFrontend>>, headers: HeaderMap) -> Response {
+async fn metrics(State(frontend): Frontend, headers: HeaderMap) -> Response {
     let accept = headers.get(header::ACCEPT).and_then(|value| value.to_str().ok());
     let format = ScrapeFormat::from_accept_header(accept.unwrap_or_default());
     let text = prometheus::format_metrics(&[frontend.service.metrics()], format);
@@ -225,7 +229,7 @@ pub(crate) fn json_response(value: &impl serde::Serialize) -> Response {
     }
 }
 
-async fn query(State(frontend): State<Arc<HttpFrontend>>, request: Request) -> Response {
+async fn query(State(frontend): Frontend, request: Request) -> Response {
     let uri = request.uri().clone();
     let response = serve_query(&frontend, request).await;
     response.unwrap_or_else(|failure| {
@@ -335,6 +339,11 @@ async fn serve_query(frontend: &HttpFrontend, request: Request) -> Result<Respon
 }
 
 impl HttpFrontend {
+    /// Sends a request about objects to the Leader, with the access token of the caller.
+    pub(crate) async fn forward(&self, head: &Parts, request: ObjectRequest) -> Result<Objects, Failure> {
+        self.objects.forward(request, head.extensions.get().cloned()).await
+    }
+
     /// Returns a redirect to the Leader if this node is not the Leader and has its address.
     fn redirect_to_leader(&self, failure: &Failure, uri: &Uri) -> Option<Response> {
         if failure.reason != Some(Reason::NotTheLeader) {
@@ -445,6 +454,12 @@ pub(crate) async fn read_body(body: Body) -> Result<Vec<u8>, Failure> {
     read_body_up_to(&mut body.into_data_stream(), REQUEST_BYTES_MAX).await
 }
 
+/// Reads a JSON body. If it is invalid, the message starts with `problem`.
+pub(crate) async fn read_json<T: DeserializeOwned>(body: Body, problem: &str) -> Result<T, Failure> {
+    serde_json::from_slice(&read_body(body).await?)
+        .map_err(|error| Failure::new(Reason::InvalidQuery, format!("{problem}: {error}")))
+}
+
 pub(crate) async fn read_body_up_to(fragments: &mut BodyDataStream, bytes_max: usize) -> Result<Vec<u8>, Failure> {
     let mut bytes = Vec::new();
     while let Some(fragment) = fragments.next().await {
@@ -470,7 +485,7 @@ const STALE_HEADER: header::HeaderName = header::HeaderName::from_static("overla
 const UNASSIGNED_DAYS_HEADER: header::HeaderName = header::HeaderName::from_static("overlay-unassigned-days");
 
 /// Does the work that all routes share. It is one layer, because each layer clones those below it for every request.
-async fn around_handler(State(frontend): State<Arc<HttpFrontend>>, request: Request, next: Next) -> Response {
+async fn around_handler(State(frontend): Frontend, request: Request, next: Next) -> Response {
     frontend.retained.remove_expired();
     with_security_headers(next.run(request).await).await
 }

@@ -1,7 +1,6 @@
 //! Lists the tables, and serves `POST /api/v1/tables/NAME`, which writes the file in the request body to a table.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use axum::body::Body;
 use axum::extract::{Request, State};
@@ -20,6 +19,7 @@ use overlay_transport::principal::Principal;
 use overlay_transport::refusals::{Refused, WriteDetails};
 use serde_json::json;
 
+use super::cluster::Frontend;
 use super::parameters::{decode_pair, parse_value};
 use super::{HttpFrontend, body_failure, error_response, json_response, last_segment};
 use crate::upload::{IfExists, ImportOutcome, UPLOAD_BYTES_MAX, Upload, invalid_option, too_large};
@@ -30,7 +30,7 @@ pub const PATH: &str = "/api/v1/tables/{name}";
 const IDEMPOTENCY_KEY_HEADER: &str = "idempotency-key";
 
 /// Describes the current version of every table and view that the caller may use.
-pub(super) async fn list(State(frontend): State<Arc<HttpFrontend>>, request: Request) -> Response {
+pub(super) async fn list(State(frontend): Frontend, request: Request) -> Response {
     let principal = Principal::of(request.extensions());
     let networks = frontend.networks.describe(principal);
     let describe = |(name, schema): (String, TableSchema)| {
@@ -57,7 +57,7 @@ pub(super) async fn list(State(frontend): State<Arc<HttpFrontend>>, request: Req
     json_response(&tables.map(describe).collect::<Vec<_>>())
 }
 
-pub(super) async fn upload(State(frontend): State<Arc<HttpFrontend>>, request: Request) -> Response {
+pub(super) async fn upload(State(frontend): Frontend, request: Request) -> Response {
     let (head, body) = request.into_parts();
     let mut failure = match serve_upload(&frontend, &head, body).await {
         Ok(response) => return response,

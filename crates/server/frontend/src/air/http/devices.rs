@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use axum::Router;
+use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::http::request::Parts;
 use axum::http::{Method, Uri};
@@ -26,7 +27,7 @@ use crate::Devices;
 use crate::air::devices::DeviceMessage;
 use crate::http::cluster::{Frontend, Outcome};
 use crate::http::line_protocol::error_response;
-use crate::http::{HttpFrontend, json_response, last_segment, read_body, read_body_up_to, with_security_headers};
+use crate::http::{HttpFrontend, json_response, last_segment, read_body_up_to, read_json, with_security_headers};
 
 pub(crate) const PATHS: [&str; 3] = [DEVICE_PATH, "/device/", "/device/{*rest}"];
 /// The maximum size of a message. It is converted without switching threads.
@@ -97,32 +98,27 @@ fn join_without_tokens<'a>(parts: impl Iterator<Item = &'a str>, separator: &str
     Vec::from_iter(parts.filter(|part| !part.is_empty() && !part.contains(TOKEN_PREFIX))).join(separator)
 }
 
-async fn list(State(frontend): Frontend, request: Request) -> Outcome {
-    forward(&frontend, request.into_parts().0, DeviceRequest::List).await
+async fn list(State(frontend): Frontend, head: Parts) -> Outcome {
+    forward(&frontend, head, DeviceRequest::List).await
 }
 
-async fn change(State(frontend): Frontend, request: Request) -> Outcome {
-    let (head, body) = request.into_parts();
+async fn change(State(frontend): Frontend, head: Parts, body: Body) -> Outcome {
     let name = last_segment(&head.uri).to_owned();
     if head.method == Method::DELETE {
         return forward(&frontend, head, DeviceRequest::Remove { name }).await;
     }
-    let device = serde_json::from_slice(&read_body(body).await?)
-        .map_err(|error| Failure::new(Reason::InvalidQuery, format!("the body is not a valid device: {error}")))?;
+    let device = read_json(body, "the body is not a valid device").await?;
     forward(&frontend, head, DeviceRequest::Add { name, device, random_digits: String::new() }).await
 }
 
-async fn assign(State(frontend): Frontend, request: Request) -> Outcome {
-    let (head, body) = request.into_parts();
+async fn assign(State(frontend): Frontend, head: Parts, body: Body) -> Outcome {
     let name = last_segment(&head.uri).to_owned();
-    let assignment = serde_json::from_slice(&read_body(body).await?)
-        .map_err(|error| Failure::new(Reason::InvalidQuery, format!("the body is not a valid assignment: {error}")))?;
+    let assignment = read_json(body, "the body is not a valid assignment").await?;
     forward(&frontend, head, DeviceRequest::Assign { name, assignment }).await
 }
 
 async fn forward(frontend: &HttpFrontend, head: Parts, request: DeviceRequest) -> Outcome {
-    let objects = frontend.objects.forward(ObjectRequest::Devices(request), head.extensions.get().cloned()).await?;
-    Ok(json_response(&objects.devices))
+    Ok(json_response(&frontend.forward(&head, ObjectRequest::Devices(request)).await?.devices))
 }
 
 #[cfg(test)]

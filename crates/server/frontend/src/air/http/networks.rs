@@ -6,15 +6,13 @@ use axum::extract::{Request, State};
 use axum::http::Method;
 use axum::response::Response;
 use axum::routing::{MethodFilter, MethodRouter, get, on};
-use overlay_core::api::failure::Failure;
-use overlay_core::api::reason::Reason;
 use overlay_core::time_zone::TimeZone;
 use overlay_transport::principal::Principal;
 
 use crate::air::networks::{Call, Operation};
 use crate::http::cluster::{Frontend, Outcome, QueryString};
 use crate::http::parameters::parse_value;
-use crate::http::{HttpFrontend, json_response, last_segment, read_body};
+use crate::http::{HttpFrontend, json_response, last_segment, read_json};
 
 /// Returns the routes. Changes have paths of their own, because the access policy ignores the method.
 pub(crate) fn routes() -> [(&'static str, MethodRouter<Arc<HttpFrontend>>); 13] {
@@ -53,8 +51,7 @@ async fn run(State(frontend): Frontend, request: Request, operation: Operation) 
     };
     let arguments = if head.method == Method::POST {
         query.finish()?;
-        serde_json::from_slice(&read_body(body).await?)
-            .map_err(|error| Failure::new(Reason::InvalidQuery, format!("the body is not valid JSON: {error}")))?
+        read_json(body, "the body is not valid JSON").await?
     } else {
         query.into_json()
     };

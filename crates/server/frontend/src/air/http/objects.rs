@@ -23,7 +23,7 @@ use crate::air::public::{CachedBody, Period, not_published};
 use crate::http::basemap::TileOrigin;
 use crate::http::cluster::{Frontend, Outcome};
 use crate::http::compression::accepts_gzip;
-use crate::http::{HttpFrontend, console, json_response, last_segment, read_body};
+use crate::http::{HttpFrontend, console, json_response, last_segment, read_json};
 
 /// The bytes that are decompressed at a time for a client that does not accept gzip.
 const PIECE_BYTES: u64 = 64 << 10;
@@ -45,31 +45,27 @@ pub(crate) fn routes() -> [(&'static str, MethodRouter<Arc<HttpFrontend>>); 6] {
     ]
 }
 
-async fn list_alerts(State(frontend): Frontend, request: Request) -> Outcome {
-    forward(&frontend, request.into_parts().0, ObjectRequest::List).await
+async fn list_alerts(State(frontend): Frontend, head: Parts) -> Outcome {
+    forward(&frontend, head, ObjectRequest::List).await
 }
 
-async fn change_alert(State(frontend): Frontend, request: Request) -> Outcome {
-    let (head, body) = request.into_parts();
+async fn change_alert(State(frontend): Frontend, head: Parts, body: Body) -> Outcome {
     let name = last_segment(&head.uri).to_owned();
     if head.method == Method::DELETE {
         return forward(&frontend, head, ObjectRequest::RemoveAlert { name }).await;
     }
-    let alert = serde_json::from_slice(&read_body(body).await?)
-        .map_err(|error| Failure::new(Reason::InvalidQuery, format!("the body is not a valid alert: {error}")))?;
+    let alert = read_json(body, "the body is not a valid alert").await?;
     forward(&frontend, head, ObjectRequest::AddAlert { name, alert }).await
 }
 
-pub(crate) async fn test_alert(State(frontend): Frontend, request: Request) -> Outcome {
-    let (head, _) = request.into_parts();
+pub(crate) async fn test_alert(State(frontend): Frontend, head: Parts) -> Outcome {
     let request = ObjectRequest::TestAlert { name: last_segment(&head.uri).to_owned() };
-    let objects = frontend.objects.forward(request, head.extensions.get().cloned()).await?;
-    Ok(json_response(&objects.test))
+    Ok(json_response(&frontend.forward(&head, request).await?.test))
 }
 
 /// Sends a request to the Leader, and responds with all alerts.
 async fn forward(frontend: &HttpFrontend, head: Parts, request: ObjectRequest) -> Outcome {
-    let objects = frontend.objects.forward(request, head.extensions.get().cloned()).await?;
+    let objects = frontend.forward(&head, request).await?;
     Ok(json_response(&objects.restricted_for(Principal::of(&head.extensions)).alerts))
 }
 

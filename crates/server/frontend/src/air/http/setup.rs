@@ -1,7 +1,7 @@
 //! Serves the steps that follow an import: declaring a table, choosing its rules, and previewing and publishing its page.
 
 use axum::body::Body;
-use axum::extract::{Request, State};
+use axum::extract::State;
 use axum::http::request::Parts;
 use axum::http::{Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
@@ -16,11 +16,10 @@ use super::objects::FrameAncestors;
 use crate::http::basemap::TileOrigin;
 use crate::http::cluster::{Frontend, Outcome, QueryString};
 use crate::http::parameters::parse_value;
-use crate::http::{HttpFrontend, console, json_response, last_segment, read_body};
+use crate::http::{HttpFrontend, console, json_response, last_segment, read_body, read_json};
 
 /// Declares a table as the names of its columns suggest, and responds with the equivalent command.
-pub(crate) async fn declare(State(frontend): Frontend, request: Request) -> Outcome {
-    let (head, _) = request.into_parts();
+pub(crate) async fn declare(State(frontend): Frontend, head: Parts) -> Outcome {
     let mut query = QueryString::parse(&head.uri)?;
     let is_dry_run: bool = match query.take("dry_run") {
         Ok(value) => parse_value("dry_run", &value)?,
@@ -33,33 +32,27 @@ pub(crate) async fn declare(State(frontend): Frontend, request: Request) -> Outc
 }
 
 /// Sets the jurisdiction or the own limits of a table's network.
-pub(crate) async fn set_rules(State(frontend): Frontend, request: Request) -> Outcome {
-    let (head, body) = request.into_parts();
-    let choice = serde_json::from_slice(&read_body(body).await?)
-        .map_err(|error| Failure::new(Reason::InvalidQuery, format!("the body has no valid rules: {error}")))?;
+pub(crate) async fn set_rules(State(frontend): Frontend, head: Parts, body: Body) -> Outcome {
+    let choice = read_json(body, "the body has no valid rules").await?;
     let table = last_segment(&head.uri).to_owned();
-    let token = head.extensions.get::<Credential>().cloned();
-    frontend.objects.forward(ObjectRequest::SetRules { table, rules: RulesChange::Choose(choice) }, token).await?;
+    frontend.forward(&head, ObjectRequest::SetRules { table, rules: RulesChange::Choose(choice) }).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
 /// Publishes a table with the settings in the body, or stops that if the method is DELETE. Omitted settings are kept.
-pub(crate) async fn publish(State(frontend): Frontend, request: Request) -> Outcome {
-    let (head, body) = request.into_parts();
+pub(crate) async fn publish(State(frontend): Frontend, head: Parts, body: Body) -> Outcome {
     let table = last_segment(&head.uri).to_owned();
-    let token = head.extensions.get::<Credential>().cloned();
     let request = if head.method == Method::DELETE {
         ObjectRequest::Unpublish { table }
     } else {
         ObjectRequest::Publish(draft(&frontend, &head, body).await?)
     };
-    frontend.objects.forward(request, token).await?;
+    frontend.forward(&head, request).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
 /// Responds with the settings of a table's page, which are the defaults unless it is published.
-pub(crate) async fn settings(State(frontend): Frontend, request: Request) -> Outcome {
-    let (head, _) = request.into_parts();
+pub(crate) async fn settings(State(frontend): Frontend, head: Parts) -> Outcome {
     let table = last_segment(&head.uri);
     let published = publications(&frontend, &head).await?;
     let is_published = published.iter().any(|page| page.table == table);
@@ -68,8 +61,7 @@ pub(crate) async fn settings(State(frontend): Frontend, request: Request) -> Out
 }
 
 /// Responds with the data that a page would have with the settings in the body. It publishes nothing.
-pub(crate) async fn preview(State(frontend): Frontend, request: Request) -> Outcome {
-    let (head, body) = request.into_parts();
+pub(crate) async fn preview(State(frontend): Frontend, head: Parts, body: Body) -> Outcome {
     let sites = frontend.public.preview(draft(&frontend, &head, body).await?).await?;
     Ok(([(header::CONTENT_TYPE, "application/json")], sites.plain.unwrap_or_default()).into_response())
 }
@@ -84,8 +76,7 @@ pub(crate) async fn preview_page(State(frontend): Frontend) -> Response {
 }
 
 async fn publications(frontend: &HttpFrontend, head: &Parts) -> Result<Vec<Publication>, Failure> {
-    let token = head.extensions.get::<Credential>().cloned();
-    Ok(frontend.objects.forward(ObjectRequest::List, token).await?.publications)
+    Ok(frontend.forward(head, ObjectRequest::List).await?.publications)
 }
 
 /// Returns the settings of the table's page with the changes in `body`.
