@@ -74,7 +74,7 @@ impl<'a> Workspace<'a> {
     /// Releases a partition early, if this write holds it, because it was only an intermediate result.
     pub fn discard(&self, id: &PartitionId) {
         if self.held.lock().remove(id) {
-            let catalog = self.writer.node.membership.catalog().current();
+            let catalog = self.writer.current_catalog();
             self.writer.transfers.uploads.release(id, catalog.referenced_partitions().contains(id));
         }
     }
@@ -86,7 +86,7 @@ impl Drop for Workspace<'_> {
         if held.is_empty() || std::thread::panicking() {
             return;
         }
-        let referenced = self.writer.node.membership.catalog().current().referenced_partitions();
+        let referenced = self.writer.current_catalog().referenced_partitions();
         for id in held.iter() {
             self.writer.transfers.uploads.release(id, referenced.contains(id));
         }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use overlay_cluster::routing::KnownPartition;
 use overlay_cluster::tables::names::is_object_name;
-use overlay_cluster::tables::{ChangeId, TableEntry, TableError};
+use overlay_cluster::tables::{ChangeId, TableCatalog, TableEntry, TableError};
 use overlay_config::is_table_name;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::query_id::QueryId;
@@ -84,6 +84,11 @@ impl TableWriter {
             small_rewrite_slots: Semaphore::new(memory::scaled(REWRITES_MAX)),
             large_rewrite_slots: Semaphore::new(memory::scaled(REWRITES_MAX)),
         }
+    }
+
+    /// Returns this node's current catalog. It may change at any time, unlike that of a transaction.
+    pub fn current_catalog(&self) -> Arc<TableCatalog> {
+        self.node.membership.catalog().current()
     }
 
     /// Generates the id of a write that originates on this node.

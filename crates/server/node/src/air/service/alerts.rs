@@ -199,7 +199,7 @@ impl Alerts {
         let Some(root) = &self.web_root else { return Pages::default() };
         let mut public = None;
         if let (Some(Template::Aqi { .. }), Some(table)) = (rule.template, &rule.table)
-            && self.writer.node.membership.catalog().current().object::<Publication>(table).is_some()
+            && self.writer.current_catalog().object::<Publication>(table).is_some()
         {
             public = Some(format!("{root}public/{table}"));
         }
@@ -347,7 +347,7 @@ impl Alerts {
     /// Returns whether nothing fires, and [`all_clear`] proves that nothing starts. Its failure is ignored, because the
     /// rule's own statements then run and report the cause.
     async fn is_all_clear(&self, rule: &AlertRule) -> bool {
-        let stored: Option<Alert> = self.writer.node.membership.catalog().current().object(&rule.name);
+        let stored: Option<Alert> = self.writer.current_catalog().object(&rule.name);
         if stored.is_none_or(|alert| !self.newest(alert).instances.is_empty()) {
             return false;
         }
@@ -459,7 +459,7 @@ impl Alerts {
 
     /// Returns the tables whose readings the views of `table` show, beginning with that.
     fn tables_of_views(&self, table: &str) -> Vec<String> {
-        match self.writer.node.membership.catalog().current().object::<Network>(table) {
+        match self.writer.current_catalog().object::<Network>(table) {
             Some(network) => network.tables().map(str::to_owned).collect(),
             None => vec![table.to_owned()],
         }
@@ -542,7 +542,7 @@ impl Alerts {
         notification: &Notification,
         purpose: Purpose,
     ) -> Result<String, String> {
-        let channels = self.notifier.configure(&self.writer.node.membership.catalog().current());
+        let channels = self.notifier.configure(&self.writer.current_catalog());
         let response = channels.send(destination, &webhook::compose(rule, notification, purpose)).await?;
         self.writer.node.problems().clear(ProblemKind::Delivery, &rule.name);
         Ok(response)
@@ -589,7 +589,7 @@ impl Alerts {
 
     /// Returns the newest state of an alert, unless its rule has been replaced.
     fn stored(&self, rule: &AlertRule) -> Option<Alert> {
-        let alert: Alert = self.writer.node.membership.catalog().current().object(&rule.name)?;
+        let alert: Alert = self.writer.current_catalog().object(&rule.name)?;
         if alert.rule == *rule { Some(self.newest(alert)) } else { None }
     }
 

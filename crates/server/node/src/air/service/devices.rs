@@ -89,7 +89,7 @@ impl DeviceManager {
     async fn list(&self, caller: &Principal) -> DeviceReply {
         let report = self.queries.write_report(false).await;
         let last_writes = BTreeMap::from_iter(report.tokens.iter().map(|token| (&token.name, token.last_write)));
-        let subscriptions: Vec<Subscription> = self.writer.node.membership.catalog().current().objects();
+        let subscriptions: Vec<Subscription> = self.writer.current_catalog().objects();
         let mut devices = Vec::new();
         let mut statuses = BTreeMap::new();
         for token in self.valid_tokens() {

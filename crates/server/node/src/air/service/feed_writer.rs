@@ -59,7 +59,7 @@ impl FeedWriter {
         let Feed::File { preset } = feed else { return Ok(()) };
         let mut upload = Upload::new(table.to_owned());
         upload.set_option("preset", preset)?;
-        let catalog = self.writer.node.membership.catalog().current();
+        let catalog = self.writer.current_catalog();
         let has_key = catalog.current_version(table).is_some_and(|version| version.schema.has_unique_key);
         if upload.preset == PresetChoice::Off && !has_key {
             return Err(invalid(format!(
@@ -97,7 +97,7 @@ impl FeedWriter {
     /// Fails if an import would create a table whose devices could then not write to it.
     fn check_not_reserved(&self, table: &str) -> Result<(), Failure> {
         let has_device = self.valid_tokens().iter().flat_map(|token| &token.device).any(|grant| grant.table == table);
-        if has_device && self.writer.node.membership.catalog().current().current_version(table).is_none() {
+        if has_device && self.writer.current_catalog().current_version(table).is_none() {
             return Err(invalid(format!("the import waits until the first reading of a device creates table {table}")));
         }
         Ok(())

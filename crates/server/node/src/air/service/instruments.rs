@@ -247,9 +247,9 @@ impl TableInstruments<'_> {
         if !self.has_views() || !stored.joining.remove(self.table) {
             return Ok(());
         }
-        let network = self.writer.node.membership.catalog().current().network_name(first);
+        let network = self.writer.current_catalog().network_name(first);
         // A caretaker may add a device to a companion, but no table to a network.
-        if !self.writer.node.membership.catalog().current().is_added(&network, self.table) {
+        if !self.writer.current_catalog().is_added(&network, self.table) {
             add_table(self.writer, &network, self.table, self.writer.new_change_id()?, self.caller).await?;
         }
         self.store(stored).await
@@ -271,11 +271,11 @@ impl TableInstruments<'_> {
     }
 
     fn schema(&self) -> Option<TableSchema> {
-        Some(self.writer.node.membership.catalog().current().current_version(self.table)?.schema.clone())
+        Some(self.writer.current_catalog().current_version(self.table)?.schema.clone())
     }
 
     fn stored(&self) -> StoredInstruments {
-        self.writer.node.membership.catalog().current().object(&StoredInstruments::name(self.table)).unwrap_or_default()
+        self.writer.current_catalog().object(&StoredInstruments::name(self.table)).unwrap_or_default()
     }
 
     async fn store(&self, stored: StoredInstruments) -> Result<(), Failure> {

@@ -100,7 +100,7 @@ impl AirManager {
     pub async fn test_alert(&self, name: &str, caller: &Principal) -> Result<TestDelivery, Failure> {
         check_name(name)?;
         require(caller, AccessRole::Caretaker, &format!("test the alert {name}"))?;
-        let alert: Option<Alert> = self.writer.node.membership.catalog().current().object(name);
+        let alert: Option<Alert> = self.writer.current_catalog().object(name);
         self.alerts.test(alert.ok_or_else(|| no_alert(name))?).await
     }
 
@@ -132,7 +132,7 @@ impl AirManager {
         }
         if let Some(webhook) = &new.webhook {
             check_length("the webhook", webhook, TEXT_BYTES_MAX)?;
-            let settings = NotificationSettings::of(&self.writer.node.membership.catalog().current());
+            let settings = NotificationSettings::of(&self.writer.current_catalog());
             check_destination(webhook, &settings).map_err(invalid)?;
         }
         if let Some(table) = table
@@ -161,7 +161,7 @@ impl AirManager {
             return Ok(Template::Aqi { index, lowest });
         }
         let table = self.with_views(new.table.as_deref())?;
-        let index = self.writer.node.membership.catalog().current().network_of(table).rules.jurisdiction().index();
+        let index = self.writer.current_catalog().network_of(table).rules.jurisdiction().index();
         // Such a threshold was probably meant for the US AQI, and would never be reached.
         if let Some(shown_max) = index.scale().shown_max
             && lowest > shown_max + 1

@@ -45,7 +45,7 @@ impl AirManager {
     ) -> Result<(), Failure> {
         self.authorize(network, table, caller).await?;
         let addition = Addition { writer: &self.writer, network, table, caller };
-        let catalog = self.writer.node.membership.catalog().current();
+        let catalog = self.writer.current_catalog();
         if !catalog.is_added(network, table) {
             addition.check(&catalog)?;
             self.copy_rules(&catalog, table, network, caller).await?;
@@ -62,7 +62,7 @@ impl AirManager {
         caller: &Principal,
     ) -> Result<(), Failure> {
         self.authorize(network, table, caller).await?;
-        let catalog = self.writer.node.membership.catalog().current();
+        let catalog = self.writer.current_catalog();
         if catalog.is_added(network, table) {
             self.copy_rules(&catalog, network, table, caller).await?;
         }
@@ -86,7 +86,7 @@ impl AirManager {
         let (name, own_limits) = match rules {
             RulesChange::Choose(choice) => {
                 self.with_views(Some(table))?;
-                (self.writer.node.membership.catalog().current().network_name(table), choice.limits.as_ref())
+                (self.writer.current_catalog().network_name(table), choice.limits.as_ref())
             }
             RulesChange::Restore(saved) => (table.to_owned(), Some(&saved.limits)),
         };

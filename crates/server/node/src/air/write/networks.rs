@@ -31,7 +31,7 @@ pub async fn add_table(
     id: ChangeId,
     caller: &Principal,
 ) -> Result<(), Failure> {
-    let catalog = writer.node.membership.catalog().current();
+    let catalog = writer.current_catalog();
     let has_rules = MOVING_KINDS.iter().any(|kind| !catalog.is_absent(&kind.table_name(table)));
     if has_rules && !catalog.is_added(network, table) {
         let reason = format!("{table} has flags or calibrations; run `overlay network {network} --add {table}`");

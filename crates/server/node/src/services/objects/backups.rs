@@ -202,7 +202,7 @@ struct Loss {
 }
 
 fn losses(writer: &TableWriter) -> Vec<Loss> {
-    let catalog = writer.node.membership.catalog().current();
+    let catalog = writer.current_catalog();
     let mut losses = Vec::new();
     for (_, entry) in catalog.existing_tables() {
         for partition in entry.current_partitions() {

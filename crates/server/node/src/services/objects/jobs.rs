@@ -126,7 +126,7 @@ impl Jobs {
     /// Starts the scheduled backup. That needs no change of the catalog, so it works on a failed disk.
     pub(super) fn back_up_now(&self, caller: &Principal) -> Result<(), Failure> {
         require(caller, AccessRole::Admin, "start a backup")?;
-        let job: Option<Job> = self.writer.node.membership.catalog().current().object(BACKUP_JOB);
+        let job: Option<Job> = self.writer.current_catalog().object(BACKUP_JOB);
         if !job.is_some_and(|job| job.is_backup()) {
             return Err(invalid("no backup is scheduled; schedule one first"));
         }
@@ -278,7 +278,7 @@ impl Jobs {
     }
 
     fn stored(&self, spec: &JobSpec) -> Option<Job> {
-        self.writer.node.membership.catalog().current().object(&spec.name).filter(|job: &Job| job.spec == *spec)
+        self.writer.current_catalog().object(&spec.name).filter(|job: &Job| job.spec == *spec)
     }
 }
 

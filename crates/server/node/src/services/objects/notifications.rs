@@ -32,7 +32,7 @@ pub(super) async fn manage(
         });
         update.await?;
     }
-    let channels = notifier.configure(&writer.node.membership.catalog().current());
+    let channels = notifier.configure(&writer.current_catalog());
     let problems = writer.node.problems().current();
     let mut tests = Vec::new();
     if request == NotificationRequest::Test {

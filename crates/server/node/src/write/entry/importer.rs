@@ -137,7 +137,7 @@ impl ImportService for Importer {
     }
 
     fn histories(&self) -> Vec<(String, History)> {
-        let catalog = self.writer.node.membership.catalog().current();
+        let catalog = self.writer.current_catalog();
         let mut histories = Vec::new();
         for (name, _) in catalog.iter() {
             let Some(entry) = catalog.latest(name) else { continue };
@@ -180,7 +180,7 @@ impl ImportService for Importer {
         token: Option<Credential>,
     ) -> BoxFuture<'a, Result<String, Failure>> {
         Box::pin(async move {
-            let suggested = match self.writer.node.membership.catalog().current().current_version(table) {
+            let suggested = match self.writer.current_catalog().current_version(table) {
                 Some(version) => declare::accept_suggestion(table, &version.schema).map_err(|error| error.to_string()),
                 None => Err(format!("table \"{table:.64}\" does not exist")),
             };
@@ -231,7 +231,7 @@ impl Importer {
         file: &File,
         token: Option<&Credential>,
     ) -> Option<(RowWrite, ImportOutcome)> {
-        let catalog = self.writer.node.membership.catalog().current();
+        let catalog = self.writer.current_catalog();
         let version = catalog.current_version(&upload.table)?;
         let schema = &version.schema;
         // Only the catalog remembers idempotency keys, and only a key makes it safe to repeat a write without them.
@@ -298,7 +298,7 @@ impl Importer {
                 return Ok(ImportOutcome { table, version: Some(version), written: Default::default(), report });
             }
             if upload.if_exists == IfExists::Append {
-                let catalog = self.writer.node.membership.catalog().current();
+                let catalog = self.writer.current_catalog();
                 let checked = site::check_append(&table, &catalog.existing_tables());
                 checked.map_err(|error| Failure::new(Reason::InvalidTableRequest, error.to_string()))?;
             }

@@ -311,7 +311,7 @@ impl LineWriter {
 
     /// Returns a test for valid table names. Checking a new one parses SQL, which takes longer than a small write.
     fn name_check(&self) -> impl Fn(&str) -> bool + use<> {
-        let catalog = self.writer.node.membership.catalog().current();
+        let catalog = self.writer.current_catalog();
         move |name| !catalog.entries(name).is_empty() || check_table_name(name).is_ok()
     }
 

@@ -194,7 +194,7 @@ impl TableApi {
 
     /// Moves the rows in the logs of the caller's tables into partitions. Tries all of them, even if one fails.
     async fn flush_logs(&self, caller: &Principal) -> Result<(), Failure> {
-        let catalog = self.writer.node.membership.catalog().current();
+        let catalog = self.writer.current_catalog();
         let deadline = Instant::now() + FLUSH_TIMEOUT;
         let mut outcome = Ok(());
         let mut names: Vec<String> = catalog.logs().into_iter().map(|(name, _)| name).collect();

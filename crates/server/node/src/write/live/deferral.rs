@@ -23,7 +23,7 @@ const LOAD_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Returns the partitions of a table that overlap one of `times`, and that cannot be rewritten now.
 pub fn unavailable_partitions(writer: &TableWriter, table: &str, times: &[Bounds<i64>]) -> Vec<TablePartition> {
-    let catalog = writer.node.membership.catalog().current();
+    let catalog = writer.current_catalog();
     let Some(version) = catalog.current_version(table) else { return Vec::new() };
     let teams_down = writer.node.membership.placement().teams_down();
     let mut unavailable = Vec::new();

@@ -189,7 +189,7 @@ impl LiveTables {
         token_hashes: &[String],
         arrival: &Arrival,
     ) -> Result<RowOutcome, Failure> {
-        let catalog = self.writer.node.membership.catalog().current();
+        let catalog = self.writer.current_catalog();
         let Some(version) = catalog.current_version(table) else { return Ok(RowOutcome::DECLINED) };
         let rows = self.in_microseconds(table, rows);
         let may_overwrite = caller.role() >= AccessRole::Write;
@@ -202,7 +202,7 @@ impl LiveTables {
 
     /// Rounds the times of points, unless their table needs nanoseconds.
     fn in_microseconds(&self, table: &str, points: RecordBatch) -> RecordBatch {
-        let catalog = self.writer.node.membership.catalog().current();
+        let catalog = self.writer.current_catalog();
         let schema = catalog.current_version(table).map(|version| &version.schema);
         self.recent_points.in_microseconds(table, schema, points)
     }
@@ -390,7 +390,7 @@ impl LiveTables {
     }
 
     fn column_count(&self, table: &str) -> usize {
-        let catalog = self.writer.node.membership.catalog().current();
+        let catalog = self.writer.current_catalog();
         catalog.current_version(table).map_or(0, |version| version.schema.columns.len())
     }
 }
@@ -414,7 +414,7 @@ fn last_change_of(catalog: &TableCatalog, table: &str) -> u64 {
 /// Fails if the table has changed since [`RowWrite::last_change`].
 fn check_last_change(writer: &TableWriter, write: &RowWrite) -> Result<(), Failure> {
     let Some(counter) = write.last_change else { return Ok(()) };
-    if counter == last_change_of(&writer.node.membership.catalog().current(), &write.table) {
+    if counter == last_change_of(&writer.current_catalog(), &write.table) {
         return Ok(());
     }
     let message =

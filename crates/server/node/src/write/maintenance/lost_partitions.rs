@@ -15,7 +15,7 @@ use crate::write::writer::TableWriter;
 /// Replaces the [lost](TableWriter::is_lost) partitions that overlap one of `times_s`, in Unix seconds, by gaps. Returns
 /// whether there were any.
 pub async fn replace_by_gaps(writer: &TableWriter, table: &str, times_s: &[Bounds<i64>]) -> Result<bool, Failure> {
-    let catalog = writer.node.membership.catalog().current();
+    let catalog = writer.current_catalog();
     let Some(version) = catalog.current_version(table) else { return Ok(false) };
     let lost = lost_within(writer, version, times_s);
     // A repair merges the rows by their key. Abandoning a gap in the statuses would publish private sites.

@@ -58,7 +58,7 @@ impl Reconciler {
 
     /// Reconciles every table that has several sides and needs no decision.
     pub async fn reconcile_all(&self) {
-        let catalog = self.writer.node.membership.catalog().current();
+        let catalog = self.writer.current_catalog();
         self.failures.lock().retain(|name, _| catalog.is_in_conflict(name));
         for (name, _) in catalog.iter().filter(|(_, entries)| entries.len() > 1) {
             // The failure has been logged.
@@ -85,7 +85,7 @@ impl Reconciler {
 
     /// Returns the sides to reconcile and the delay if that fails, or else the failure of a recent attempt.
     fn due_attempt(&self, name: &str) -> Result<Option<(Vec<Stamp>, Duration)>, Failure> {
-        let catalog = self.writer.node.membership.catalog().current();
+        let catalog = self.writer.current_catalog();
         if !catalog.is_in_conflict(name) || !self.writer.node.membership.is_leader() {
             return Ok(None);
         }

@@ -132,7 +132,7 @@ impl TableApi {
         let writer = &self.writer;
         writer.node.ensure_synchronized_leader(WRITE_OPERATION).await?;
         let caller = authorize(&writer.node, request.token_hash.as_deref(), &statement.table)?;
-        if !may_execute(&caller, statement, &writer.node.membership.catalog().current()) {
+        if !may_execute(&caller, statement, &writer.current_catalog()) {
             return Err(caller.deny(&format!("change the table {} with SQL", statement.table)));
         }
         let id = ChangeId(request.change);
@@ -147,7 +147,7 @@ impl TableApi {
 impl Execution<'_> {
     /// Commits the statement. Like the methods for each kind, returns `None` if `IF [NOT] EXISTS` skips it.
     async fn run(&self) -> Result<Option<Committed>, Failure> {
-        if self.writer.node.membership.catalog().current().receipt(self.id).is_some() {
+        if self.writer.current_catalog().receipt(self.id).is_some() {
             return self.earlier_outcome().await;
         }
         self.check_target()?;
@@ -242,7 +242,7 @@ impl Execution<'_> {
     /// Returns a catalog that has every acknowledged change, or `None` if this one is among them.
     async fn catalog_without_lock(&self) -> Result<Option<Arc<TableCatalog>>, Failure> {
         self.writer.node.ensure_writable(WRITE_OPERATION).await?;
-        let catalog = self.writer.node.membership.catalog().current();
+        let catalog = self.writer.current_catalog();
         Ok(catalog.receipt(self.id).is_none().then_some(catalog))
     }
 

@@ -246,6 +246,6 @@ impl TableTask {
     }
 
     fn catalog(&self) -> Arc<TableCatalog> {
-        self.writer.node.membership.catalog().current()
+        self.writer.current_catalog()
     }
 }
