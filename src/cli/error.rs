@@ -1,5 +1,6 @@
 //! User-facing errors and their exit codes.
 
+use overlay_client::Client;
 use overlay_core::api::failure::Failure;
 pub use overlay_core::api::reason::Exit;
 use overlay_core::api::reason::{FailureKind, Reason};
@@ -35,6 +36,16 @@ impl CliError {
         let mut cli_error = CliError::with_cause(exit, "", error);
         cli_error.message = cli_error.causes.remove(0);
         cli_error
+    }
+
+    /// Converts an error that describes itself into a general failure.
+    pub fn failed(error: impl std::error::Error) -> CliError {
+        CliError::from_error(Exit::FAILED, &error)
+    }
+
+    /// Returns a function for `map_err` that makes an error the cause of a general failure with `message`.
+    pub fn context<E: std::error::Error>(message: impl Into<String>) -> impl FnOnce(E) -> CliError {
+        move |error| CliError::with_cause(Exit::FAILED, message, &error)
     }
 
     /// Converts the failure of a call to `address`, including the node and route where it occurred.
@@ -108,6 +119,11 @@ impl CliError {
             eprintln!("{trailer}");
         }
     }
+}
+
+/// Returns a function for `map_err` that converts the failure of a call through `client`.
+pub fn to_cli_error(client: &Client) -> impl Fn(Failure) -> CliError + '_ {
+    |failure| CliError::from_failure(&failure, client.address())
 }
 
 /// Returns the failure's reason. If it has none that this release recognizes, infers one from the status code.

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use super::commands::console::warn_if_not_built;
-use super::error::{CliError, Exit};
+use super::error::CliError;
 
 /// Accepts only the name of an HTML file, so that `-o report.pdf` does not produce a file that nothing opens. The
 /// directory is checked now, because computing a page can take minutes.
@@ -24,6 +24,5 @@ pub fn parse_html_path(text: &str) -> Result<PathBuf, String> {
 /// Writes a page, and warns if it lacks its charts.
 pub fn write(path: &Path, page: &str) -> Result<(), CliError> {
     warn_if_not_built("the page has no charts");
-    std::fs::write(path, page)
-        .map_err(|error| CliError::with_cause(Exit::FAILED, format!("cannot write {}", path.display()), &error))
+    std::fs::write(path, page).map_err(CliError::context(format!("cannot write {}", path.display())))
 }

@@ -125,10 +125,9 @@ impl Sandbox {
         let mut config = base_config(&self.path, &self.dataset_root);
         change(&mut config);
         let global = GlobalArgs { config: self.config(), leader: Vec::new() };
-        fs::write(&global.config, format!("{config:#}\n")).map_err(|error| {
-            CliError::with_cause(Exit::FAILED, format!("cannot write {}", global.config.display()), &error)
-        })?;
-        let target = Target::read(&global, &OverrideArgs::default())?;
+        fs::write(&global.config, format!("{config:#}\n"))
+            .map_err(CliError::context(format!("cannot write {}", global.config.display())))?;
+        let target = Target::read(&global)?;
         self.cluster = Some((global, target));
         Ok(())
     }
@@ -277,7 +276,7 @@ impl Sandbox {
         let index = self.processes.0.iter().position(|process| process.id == *id);
         let index = index.ok_or_else(|| CliError::new(Exit::FAILED, format!("node {id} is not running")))?;
         let mut process = self.processes.0.remove(index);
-        process.kill().map_err(|error| CliError::with_cause(Exit::FAILED, format!("cannot kill node {id}"), &error))?;
+        process.kill().map_err(CliError::context(format!("cannot kill node {id}")))?;
         Ok(process.child.id())
     }
 
@@ -287,7 +286,7 @@ impl Sandbox {
             return Err(CliError::new(Exit::FAILED, format!("node {id} is not running")));
         };
         let sent = os::Process::open(pid).pause(is_paused);
-        sent.map_err(|error| CliError::with_cause(Exit::FAILED, format!("cannot pause node {id}"), &error))
+        sent.map_err(CliError::context(format!("cannot pause node {id}")))
     }
 
     /// Fails with the last log lines of the first node that exited unexpectedly.
@@ -353,7 +352,7 @@ async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, overlay_storage::Error> + Send + 'static,
 ) -> Result<T, CliError> {
     match tokio::task::spawn_blocking(work).await {
-        Ok(result) => result.map_err(|error| CliError::from_error(Exit::FAILED, &error)),
+        Ok(result) => result.map_err(CliError::failed),
         Err(error) => Err(CliError::with_cause(Exit::FAILED, "cannot prepare the data", &error)),
     }
 }

@@ -19,7 +19,7 @@ use tokio::runtime::Runtime;
 
 use super::access::{ClusterAccess, is_tls_requested};
 use super::arguments::{GlobalArgs, OverrideArgs};
-use super::error::{CliError, Exit};
+use super::error::{CliError, Exit, to_cli_error};
 use super::local_state;
 
 /// Timeout for status requests that only look up addresses.
@@ -41,7 +41,12 @@ pub struct Target {
 impl Target {
     /// Loads the configuration file. If none was specified or found, uses the cluster that was created or joined from
     /// this directory.
-    pub fn read(global_args: &GlobalArgs, overrides: &OverrideArgs) -> Result<Target, CliError> {
+    pub fn read(global_args: &GlobalArgs) -> Result<Target, CliError> {
+        Target::read_with_overrides(global_args, &OverrideArgs::default())
+    }
+
+    /// Loads the configuration like [`Target::read`], and applies `overrides`.
+    fn read_with_overrides(global_args: &GlobalArgs, overrides: &OverrideArgs) -> Result<Target, CliError> {
         if !global_args.has_config_file()
             && let Some(mut config) = local_state::load_config()
         {
@@ -62,7 +67,7 @@ impl Target {
 
     /// Like [`Target::read`], for commands that start nodes: also applies and prints overrides from the environment.
     pub fn read_for_nodes(global_args: &GlobalArgs, overrides: &OverrideArgs) -> Result<Target, CliError> {
-        let target = Target::read(global_args, overrides)?;
+        let target = Target::read_with_overrides(global_args, overrides)?;
         let mut config = Config::clone(&target.config);
         apply_env_overrides(&mut config)?.iter().for_each(|line| eprintln!("{line}"));
         local_state::save_key_from_env(&config.state_dir)?;
@@ -250,13 +255,13 @@ pub fn leader_client(global_args: &GlobalArgs, runtime: &Runtime) -> Result<Clie
     if !global_args.leader.is_empty() {
         return client_at(global_args, &global_args.leader);
     }
-    Target::read(global_args, &OverrideArgs::default())?.current_client(runtime)
+    Target::read(global_args)?.current_client(runtime)
 }
 
 /// Returns a client for addresses from the command line. The cluster of this directory, if there is one, supplies what
 /// the environment does not.
 pub fn client_at(global_args: &GlobalArgs, addresses: &[String]) -> Result<Client, CliError> {
-    let config = Target::read(global_args, &OverrideArgs::default()).ok().map(|target| target.config);
+    let config = Target::read(global_args).ok().map(|target| target.config);
     let state_dir = config.as_ref().map_or_else(local_state::state_path, |config| config.state_dir.clone());
     let key = local_state::key_from_env().unwrap_or_else(|| local_state::key_in(&state_dir));
     let uses_tls = is_tls_requested(addresses) || config.is_some_and(|config| config.uses_tls());
@@ -272,7 +277,7 @@ pub fn member_clients(
     let leader = leader_client(global_args, runtime)?;
     let _runtime_guard = runtime.enter();
     let status = runtime.block_on(leader.status(LOOKUP_TIMEOUT));
-    let mut members = status.map_err(|failure| CliError::from_failure(&failure, leader.address()))?.members;
+    let mut members = status.map_err(to_cli_error(&leader))?.members;
     members.retain(|member| id.is_none_or(|id| member.process_id.as_str() == id));
     if members.is_empty() {
         let message = format!("the cluster has no node {:?}", id.unwrap_or_default());
@@ -284,7 +289,7 @@ pub fn member_clients(
 /// Returns the table of the first configured dataset. Returns `None` if no dataset is configured; the default table
 /// must then be chosen from the Leader's tables.
 pub fn configured_table(global_args: &GlobalArgs) -> Option<String> {
-    let config = Target::read(global_args, &OverrideArgs::default()).ok()?.config;
+    let config = Target::read(global_args).ok()?.config;
     (!config.has_only_placeholder_dataset()).then(|| config.default_dataset().table.clone())
 }
 
@@ -331,5 +336,5 @@ fn build_runtime(threads: usize) -> Result<Runtime, CliError> {
         .worker_threads(threads)
         .enable_all()
         .build()
-        .map_err(|error| CliError::with_cause(Exit::FAILED, "cannot start the runtime threads", &error))
+        .map_err(CliError::context("cannot start the runtime threads"))
 }

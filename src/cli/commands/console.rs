@@ -11,7 +11,7 @@ use overlay_transport::credential::Credential;
 
 use super::call_leader;
 use crate::cli::access::console_url;
-use crate::cli::arguments::{GlobalArgs, OverrideArgs};
+use crate::cli::arguments::GlobalArgs;
 use crate::cli::error::{CliError, Exit};
 use crate::cli::target::Target;
 
@@ -28,7 +28,7 @@ pub fn run(global: &GlobalArgs) -> Result<Exit, CliError> {
         }
         Ok((client.status(CALL_TIMEOUT).await?, client.credential().clone(), client.uses_tls()))
     })?;
-    let target = Target::read(global, &OverrideArgs::default()).ok().filter(|_| global.leader.is_empty());
+    let target = Target::read(global).ok().filter(|_| global.leader.is_empty());
     let url = url(target.as_ref(), &status, uses_tls).ok_or_else(not_served)?;
     warn_if_not_built("there is no console");
     let Credential::Key(key) = credential else {

@@ -25,7 +25,7 @@ const RESTART_LOAD_WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// Runs one command and prints its effect and how to observe it.
 pub fn run(global_args: &GlobalArgs, command: &FaultCommand) -> Result<Exit, CliError> {
-    let target = Target::read(global_args, &OverrideArgs::default())?;
+    let target = Target::read(global_args)?;
     if !target.config.faults {
         let hint = "set \"faults\": true in the configuration and restart, or try `overlay demo --keep`";
         return Err(CliError::new(Exit::USAGE, "fault injection is disabled for this cluster").hint(hint));
@@ -60,7 +60,7 @@ pub fn note_faults_after(error: &CliError, global_args: &GlobalArgs) {
     if ![Exit::FAILED, Exit::TIMEOUT].contains(&error.exit) {
         return;
     }
-    let Ok(target) = Target::read(global_args, &OverrideArgs::default()) else { return };
+    let Ok(target) = Target::read(global_args) else { return };
     if let Some(note) = active_faults_note(&target.config, &target::config_flag(global_args)) {
         eprintln!("note: {note}");
     }
@@ -75,7 +75,7 @@ fn running_process(target: &Target, id: &NodeId) -> Result<os::Process, CliError
 }
 
 fn check_signal(id: &NodeId, send_result: io::Result<()>) -> Result<(), CliError> {
-    send_result.map_err(|error| CliError::with_cause(Exit::FAILED, format!("cannot send a signal to {id}"), &error))
+    send_result.map_err(CliError::context(format!("cannot send a signal to {id}")))
 }
 
 fn kill(target: &Target, id: &NodeId, config_flag: &str) -> Result<String, CliError> {

@@ -34,11 +34,9 @@ pub fn run(global_args: &GlobalArgs, arguments: GetArgs) -> Result<Exit, CliErro
     let table = match table.or_else(|| target::configured_table(global_args)) {
         Some(table) => table,
         None if options.local => DEFAULT_TABLE.to_owned(),
-        None => {
-            let runtime = target::io_runtime()?;
-            let client = target::leader_client(global_args, &runtime)?;
-            runtime.block_on(QueryExecutor::Leader(&client, options.time_zone).default_table())
-        }
+        None => super::with_leader(global_args, async |client| {
+            Ok(QueryExecutor::Leader(client, options.time_zone).default_table().await)
+        })?,
     };
     let table = identifier(&table);
     if let Some(prefix) = prefix {

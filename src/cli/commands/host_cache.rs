@@ -8,7 +8,7 @@ use overlay_output::table::{TextTable, format_bytes, format_count};
 use serde_json::json;
 
 use super::HostCacheCommand;
-use crate::cli::arguments::{GlobalArgs, OverrideArgs};
+use crate::cli::arguments::GlobalArgs;
 use crate::cli::error::{CliError, Exit};
 use crate::cli::target::Target;
 
@@ -17,7 +17,7 @@ const TABLE_ROWS_MAX: usize = 20;
 
 /// Prints the cache's entries and statistics, or clears it.
 pub fn run(global_args: &GlobalArgs, command: Option<HostCacheCommand>, as_json: bool) -> Result<Exit, CliError> {
-    let target = Target::read(global_args, &OverrideArgs::default())?;
+    let target = Target::read(global_args)?;
     let cache = host_cache::open(&target.config).map_err(|error| {
         let failure = CliError::with_cause(Exit::UNREACHABLE, "no host cache is available on this host", &error);
         if error.kind() == ErrorKind::Unsupported {

@@ -23,7 +23,7 @@ use super::acme::{self, AcmeArgs};
 use super::{invite, tls, token, up};
 use crate::cli::access::console_url;
 use crate::cli::arguments::{GlobalArgs, OverrideArgs};
-use crate::cli::error::{CliError, Exit};
+use crate::cli::error::{CliError, Exit, to_cli_error};
 use crate::cli::spawn::{self, Lifetime, NodeProcess};
 use crate::cli::target::{self, Target};
 
@@ -145,7 +145,7 @@ fn create(
     let global_args = GlobalArgs { config: CONFIG_FILE.into(), leader: Vec::new() };
     let overrides = OverrideArgs::default();
     let target = Target::read_for_nodes(&global_args, &overrides)?;
-    key_file::read_or_create(&target.config, true).map_err(|error| CliError::from_error(Exit::FAILED, &error))?;
+    key_file::read_or_create(&target.config, true).map_err(CliError::failed)?;
     tls::create_first_certificate(&target.config, host)?;
     let id = &target.config.leader().id;
     let runtime = target::io_runtime()?;
@@ -160,7 +160,7 @@ fn create(
             let (secret, mut token) = token::generate(Some(name.to_owned()), DEFAULT_TEAM, role, tables, None)?;
             token.is_for_sensors = file == DEVICE_TOKEN_FILE;
             let created = client.call_leader(|node| node.members().create_access_token(token.clone())).await;
-            created.map_err(|failure| CliError::from_failure(&failure, client.address()))?;
+            created.map_err(to_cli_error(&client))?;
             write_secret(file, &secret).map_err(|error| write_error(file, &error))?;
         }
         let owner = NewInvitation { name: OWNER.to_owned(), role: AccessRole::Admin, lifetime_s: None, team: None };

@@ -13,8 +13,8 @@ use overlay_transport::people::{NewInvitation, PeopleReply, PeopleRequest, Perso
 
 use super::token::parse_lifetime;
 use super::{console, with_leader};
-use crate::cli::arguments::{GlobalArgs, OverrideArgs};
-use crate::cli::error::{CliError, Exit};
+use crate::cli::arguments::GlobalArgs;
+use crate::cli::error::{CliError, Exit, to_cli_error};
 use crate::cli::target::Target;
 
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
@@ -51,11 +51,11 @@ pub fn run(global: &GlobalArgs, arguments: InviteArgs) -> Result<Exit, CliError>
         println!("removed {name}");
         return Ok(Exit::OK);
     }
-    let target = if global.leader.is_empty() { Target::read(global, &OverrideArgs::default()).ok() } else { None };
+    let target = if global.leader.is_empty() { Target::read(global).ok() } else { None };
     let invitation = NewInvitation { name: name.clone(), role, lifetime_s: expires.map(|time| time.as_secs()), team };
     with_leader(global, async |client| {
         let status = client.status(STATUS_TIMEOUT).await;
-        let status = status.map_err(|failure| CliError::from_failure(&failure, client.address()))?;
+        let status = status.map_err(to_cli_error(client))?;
         let url = console::url(target.as_ref(), &status, client.uses_tls()).ok_or_else(console::not_served)?;
         println!("{url}{}", create(client, invitation).await?);
         eprintln!("send this link to {name} only; it signs in one browser, with the role {role}");
@@ -65,14 +65,14 @@ pub fn run(global: &GlobalArgs, arguments: InviteArgs) -> Result<Exit, CliError>
 
 /// Creates an invitation, and returns the fragment that follows the console's URL in its link.
 pub(super) async fn create(client: &Client, invitation: NewInvitation) -> Result<String, CliError> {
-    let random_digits = key_file::generate().map_err(|error| CliError::from_error(Exit::FAILED, &error))?;
+    let random_digits = key_file::generate().map_err(CliError::failed)?;
     let reply = send(client, PeopleRequest::Invite { invitation: Some(invitation), random_digits }).await?;
     Ok(format!("#invitation={}", reply.secret.unwrap_or_default()))
 }
 
 async fn send(client: &Client, request: PeopleRequest) -> Result<PeopleReply, CliError> {
     let objects = client.manage_objects(&ObjectRequest::People(request)).await;
-    Ok(objects.map_err(|failure| CliError::from_failure(&failure, client.address()))?.people)
+    Ok(objects.map_err(to_cli_error(client))?.people)
 }
 
 fn row(person: PersonStatus) -> Vec<String> {

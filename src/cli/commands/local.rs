@@ -11,7 +11,7 @@ use overlay_node::query::local::LocalQueryEngine;
 use overlay_sql::table_references::TableReferences;
 
 use super::import::files::stage;
-use crate::cli::arguments::{GlobalArgs, OverrideArgs};
+use crate::cli::arguments::GlobalArgs;
 use crate::cli::error::{CliError, Exit};
 use crate::cli::interrupt::Interrupt;
 use crate::cli::target::Target;
@@ -33,7 +33,7 @@ pub async fn open(global: &GlobalArgs, query: &QueryKind, interrupt: &Interrupt)
         }
         QueryKind::Range(_) => TableReferences::default(),
     };
-    let target = Target::read(global, &OverrideArgs::default());
+    let target = Target::read(global);
     let is_read = |target: &Target| target.config.datasets.iter().any(|dataset| names.contains(&dataset.table));
     let mut tables = match target {
         Ok(target) if files.is_empty() || is_read(&target) => open_configured(&target, interrupt).await?,
@@ -46,7 +46,7 @@ pub async fn open(global: &GlobalArgs, query: &QueryKind, interrupt: &Interrupt)
                 memory_bytes_max,
                 overlay_air_quality::extension(),
             );
-            let engine = engine.map_err(|error| CliError::from_error(Exit::FAILED, &error))?;
+            let engine = engine.map_err(CliError::failed)?;
             LocalTables { engine, deadline: Duration::from_secs(DEADLINE_S_DEFAULT), has_rejects: false }
         }
     };
@@ -70,7 +70,7 @@ pub async fn open(global: &GlobalArgs, query: &QueryKind, interrupt: &Interrupt)
             );
             tables.has_rejects = true;
         }
-        tables.engine.add_table(file, partition_dir).map_err(|error| CliError::from_error(Exit::FAILED, &error))?;
+        tables.engine.add_table(file, partition_dir).map_err(CliError::failed)?;
     }
     Ok(tables)
 }
@@ -85,9 +85,7 @@ async fn open_configured(target: &Target, interrupt: &Interrupt) -> Result<Local
     let opened = interrupt
         .guard(tokio::task::spawn_blocking(move || LocalQueryEngine::open(&config, overlay_air_quality::extension())))
         .await?;
-    let opened = opened.map_err(|error| {
-        CliError::with_cause(Exit::FAILED, "the task that loads the data for --local stopped unexpectedly", &error)
-    })?;
+    let opened = opened.map_err(CliError::context("the task that loads the data for --local stopped unexpectedly"))?;
     let engine = opened.map_err(|error| target.node_error(&error))?;
     Ok(LocalTables { engine, deadline: Duration::from_secs(target.config.limits.deadline_s), has_rejects: false })
 }

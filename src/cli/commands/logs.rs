@@ -12,7 +12,7 @@ use overlay_core::api::reason::{FailureKind, Reason};
 use overlay_runtime::log::{self, LogReader};
 use overlay_transport::services::LogRequest;
 
-use crate::cli::arguments::{GlobalArgs, LogsArgs, OverrideArgs};
+use crate::cli::arguments::{GlobalArgs, LogsArgs};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::interrupt::Interrupt;
 use crate::cli::target::{self, Target};
@@ -30,8 +30,7 @@ pub fn run(global_args: &GlobalArgs, arguments: &LogsArgs) -> Result<Exit, CliEr
     let runtime = target::io_runtime()?;
     let id = NodeId::from(arguments.id.as_str());
     let _runtime_guard = runtime.enter();
-    let target =
-        global_args.leader.is_empty().then(|| Target::read(global_args, &OverrideArgs::default())).transpose()?;
+    let target = global_args.leader.is_empty().then(|| Target::read(global_args)).transpose()?;
     let client = match &target {
         None => target::member_clients(global_args, Some(&arguments.id), &runtime)?.remove(0).1,
         // A node without an address is not running here, and is not known to run elsewhere.

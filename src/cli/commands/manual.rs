@@ -24,12 +24,12 @@ pub fn man(directory: Option<&Path>) -> Result<Exit, CliError> {
     let Some(directory) = directory else {
         let mut page = Vec::new();
         let result = clap_mangen::Man::new(command_tree()).render(&mut page);
-        result.map_err(|error| CliError::with_cause(Exit::FAILED, "cannot generate the manual page", &error))?;
+        result.map_err(CliError::context("cannot generate the manual page"))?;
         print!("{}", String::from_utf8_lossy(&page));
         return Ok(Exit::OK);
     };
     let result = fs::create_dir_all(directory).and_then(|()| clap_mangen::generate_to(command_tree(), directory));
-    let message = || format!("cannot write the manual to {}", directory.display());
-    result.map_err(|error| CliError::with_cause(Exit::FAILED, message(), &error))?;
+    let message = format!("cannot write the manual to {}", directory.display());
+    result.map_err(CliError::context(message))?;
     Ok(Exit::OK)
 }

@@ -10,7 +10,7 @@ use overlay_core::api::prometheus::{self, ScrapeFormat};
 use overlay_output::table::{CLUSTER_COLUMNS, TextTable};
 
 use super::metrics_table;
-use crate::cli::arguments::{GlobalArgs, MetricsArgs, MetricsFormat, OverrideArgs};
+use crate::cli::arguments::{GlobalArgs, MetricsArgs, MetricsFormat};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::json::to_json;
 use crate::cli::target::{self, Target};
@@ -25,7 +25,7 @@ pub fn run(global_args: &GlobalArgs, arguments: &MetricsArgs) -> Result<Exit, Cl
     if names_nodes && !global_args.leader.is_empty() {
         clients = target::member_clients(global_args, arguments.id.as_deref(), &runtime)?;
     } else if names_nodes {
-        let target = Target::read(global_args, &OverrideArgs::default())?;
+        let target = Target::read(global_args)?;
         let nodes = match &arguments.id {
             Some(id) => vec![target.node(id, &runtime)?],
             None => {
@@ -67,8 +67,8 @@ pub fn run(global_args: &GlobalArgs, arguments: &MetricsArgs) -> Result<Exit, Cl
 /// Returns the scalar metrics as name-value pairs: `process_id` first, then sorted by name. They are derived from the
 /// JSON form, so new metrics appear automatically.
 fn scalar_fields(metrics: &Metrics) -> Result<Vec<(String, String)>, CliError> {
-    let value = serde_json::to_value(metrics)
-        .map_err(|error| CliError::with_cause(Exit::FAILED, "cannot format the node's metrics for output", &error))?;
+    let value =
+        serde_json::to_value(metrics).map_err(CliError::context("cannot format the node's metrics for output"))?;
     let format_value = |value: &serde_json::Value| match value {
         serde_json::Value::String(text) => text.clone(),
         serde_json::Value::Number(number) if number.is_f64() => format!("{:.3}", number.as_f64().unwrap_or(0.0)),

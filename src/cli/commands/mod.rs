@@ -55,7 +55,7 @@ use super::arguments::{
 };
 use super::commands::bench::BenchArgs;
 use super::commands::system_test::TestArgs;
-use super::error::CliError;
+use super::error::{CliError, to_cli_error};
 use super::target;
 
 const SQL_EXAMPLES: &str = r#"Examples:
@@ -552,7 +552,7 @@ pub enum ConfigCommand {
 
 /// Makes a call with a client for the current Leader, and waits for the response.
 fn call_leader<T>(common: &GlobalArgs, call: impl AsyncFnOnce(&Client) -> Result<T, Failure>) -> Result<T, CliError> {
-    with_leader(common, async |client| call(client).await.map_err(table::to_cli_error(client)))
+    with_leader(common, async |client| call(client).await.map_err(to_cli_error(client)))
 }
 
 /// Runs a command with a client for the current Leader.

@@ -40,7 +40,7 @@ const PORT_CHOICES_MAX: u32 = 3;
 pub fn run(global_args: &GlobalArgs, arguments: &NodeArgs) -> Result<Exit, CliError> {
     limit_panic_messages();
     let (mut target, id) = resolve_identity(global_args, arguments)?;
-    state_format::check_node(&target.config, &id).map_err(|error| CliError::from_error(Exit::FAILED, &error))?;
+    state_format::check_node(&target.config, &id).map_err(CliError::failed)?;
     let memory = MachineMemory::read()?;
     memory.fit_process(target.config.nodes_on_host_of(&id));
     let limits = memory.fit_limits(&mut target, &id);
@@ -68,7 +68,7 @@ pub fn run(global_args: &GlobalArgs, arguments: &NodeArgs) -> Result<Exit, CliEr
         .global_queue_interval(EVENT_INTERVAL)
         .enable_all()
         .build()
-        .map_err(|error| CliError::with_cause(Exit::FAILED, "cannot start the node's threads", &error))?;
+        .map_err(CliError::context("cannot start the node's threads"))?;
     let outcome = start(global_args, arguments, &runtime, target, id).and_then(|(node, target, id)| {
         runtime.block_on(serve(node, global_args, &target, &id, log_path, arguments.while_stdin_open))
     });

@@ -11,7 +11,7 @@ use overlay_output::table::TextTable;
 use serde::Serialize;
 
 use super::{call_leader, faults};
-use crate::cli::arguments::{GlobalArgs, ListArgs, ListFormat, OverrideArgs};
+use crate::cli::arguments::{GlobalArgs, ListArgs, ListFormat};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::json::to_json;
 use crate::cli::target::{self, Target};
@@ -61,7 +61,7 @@ pub fn run(global_args: &GlobalArgs, arguments: &ListArgs) -> Result<Exit, CliEr
             }
             print!("{}", table.render());
             print!("{}", render_summary(&rows));
-            let target = Target::read(global_args, &OverrideArgs::default());
+            let target = Target::read(global_args);
             let flag = target::config_flag(global_args);
             if let Some(note) = target.ok().and_then(|target| faults::active_faults_note(&target.config, &flag)) {
                 println!("{note}");

@@ -27,7 +27,7 @@ use overlay_sql::rejection::SQL_BYTES_MAX;
 
 use super::get::KeySearch;
 use super::local::{self, LocalTables};
-use crate::cli::arguments::{GlobalArgs, OverrideArgs, RangeArgs, ResultArgs, SqlArgs};
+use crate::cli::arguments::{GlobalArgs, RangeArgs, ResultArgs, SqlArgs};
 use crate::cli::empty_result::{self, QueryExecutor};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::interrupt::{Interrupt, interrupted_error};
@@ -53,10 +53,7 @@ pub fn range_query(arguments: RangeArgs) -> Result<QueryKind, CliError> {
         let hint = format!("overlay query {} {max} {min}", arguments.parameter.as_deref().unwrap_or_default());
         return Err(CliError::new(Exit::USAGE, message).hint(hint));
     }
-    let dates = (arguments.from.is_some() || arguments.to.is_some()).then(|| DateRange {
-        from: arguments.from.unwrap_or(DateRange::ALL.from),
-        to: arguments.to.unwrap_or(DateRange::ALL.to),
-    });
+    let dates = DateRange::from_bounds(arguments.from, arguments.to);
     if let Some(dates) = dates
         && dates.from > dates.to
     {
@@ -346,7 +343,7 @@ async fn look_up_cached(
     if !global_args.leader.is_empty() || spec.team.is_some() || client.uses_tls() {
         return None;
     }
-    let cache = host_cache::open(&Target::read(global_args, &OverrideArgs::default()).ok()?.config).ok()?;
+    let cache = host_cache::open(&Target::read(global_args).ok()?.config).ok()?;
     client.cached_result(&cache, spec, Duration::from_millis(options.max_age_ms)).await
 }
 

@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 
 use overlay_client::Client;
 use overlay_cluster::tables::describe_gap;
-use overlay_core::api::failure::Failure;
 use overlay_core::api::status::{MemberStatus, NodeStatus};
 use overlay_core::plural::plural;
 use overlay_core::{Date, DateRange, NodeId, Role, date_summary};
@@ -15,8 +14,8 @@ use overlay_output::table::{TextTable, format_count};
 use overlay_output::unassigned_days;
 use overlay_runtime::state_dir;
 
-use crate::cli::arguments::{GlobalArgs, ListFormat, OverrideArgs, StatusArgs};
-use crate::cli::error::{CliError, Exit};
+use crate::cli::arguments::{GlobalArgs, ListFormat, StatusArgs};
+use crate::cli::error::{CliError, Exit, to_cli_error};
 use crate::cli::interrupt::Interrupt;
 use crate::cli::json::to_json;
 use crate::cli::target::{self, Target};
@@ -42,11 +41,11 @@ pub fn run(global_args: &GlobalArgs, arguments: &StatusArgs) -> Result<Exit, Cli
         return runtime.block_on(interrupt.guard(watch(&client, arguments.format == Some(ListFormat::Json))))?;
     }
     // The configuration is only needed for the pid column.
-    let target = Target::read(global_args, &OverrideArgs::default()).ok();
+    let target = Target::read(global_args).ok();
     let status = runtime.block_on(async {
         match arguments.wait {
             Some(seconds) => wait_until_ready(&client, Duration::from_secs_f64(seconds.clamp(0.0, 1e9))).await,
-            None => client.status(CALL_TIMEOUT).await.map_err(|failure| to_cli_error(&client, &failure)),
+            None => client.status(CALL_TIMEOUT).await.map_err(to_cli_error(&client)),
         }
     })?;
     match arguments.format {
@@ -66,7 +65,7 @@ pub fn run(global_args: &GlobalArgs, arguments: &StatusArgs) -> Result<Exit, Cli
 /// because watching a failover is one of its uses.
 async fn watch(client: &Client, as_json: bool) -> Result<Exit, CliError> {
     let separator = if std::io::stdout().is_terminal() { CLEAR_SCREEN } else { "" };
-    let mut snapshot = Ok(client.snapshot(CALL_TIMEOUT).await.map_err(|failure| to_cli_error(client, &failure))?);
+    let mut snapshot = Ok(client.snapshot(CALL_TIMEOUT).await.map_err(to_cli_error(client))?);
     loop {
         match snapshot {
             Ok(snapshot) if as_json => println!("{}", serde_json::json!(snapshot)),
@@ -79,10 +78,6 @@ async fn watch(client: &Client, as_json: bool) -> Result<Exit, CliError> {
         tokio::time::sleep(WATCH_INTERVAL).await;
         snapshot = client.snapshot(CALL_TIMEOUT).await;
     }
-}
-
-fn to_cli_error(client: &Client, failure: &Failure) -> CliError {
-    CliError::from_failure(failure, client.address())
 }
 
 /// Returns the reason why the cluster is not ready, or `None` if it is. Unassigned days are ignored, because no node
@@ -111,7 +106,7 @@ pub async fn wait_until_ready(client: &Client, timeout: Duration) -> Result<Node
                 let message = format!("the cluster is not ready after {:.1} s: {reason}", timeout.as_secs_f64());
                 CliError::new(Exit::FAILED, message).hint("check `overlay status` and the files in logs/")
             }
-            Err(failure) => to_cli_error(client, &failure),
+            Err(failure) => CliError::from_failure(&failure, client.address()),
         };
         if start.elapsed() >= timeout {
             return Err(error);

@@ -12,7 +12,7 @@ use overlay_node::certificates::{Authority, AuthorityError, CA_DIR};
 use overlay_runtime::state_dir::NODES_DIR;
 use overlay_transport::tls::{CA_FILE, CERTIFICATE_FILE, verify_directory};
 
-use crate::cli::arguments::{GlobalArgs, OverrideArgs};
+use crate::cli::arguments::GlobalArgs;
 use crate::cli::error::{CliError, Exit};
 use crate::cli::target::Target;
 use crate::cli::{local_state, spawn};
@@ -54,7 +54,7 @@ pub(super) fn parse_name(text: &str) -> Result<String, &'static str> {
 /// Issues the certificates, installs that of this host, and prints what remains to be done.
 pub fn run(global_args: &GlobalArgs, TlsCommand::Init { mut hosts }: TlsCommand) -> Result<Exit, CliError> {
     let has_cluster = global_args.has_config_file() || local_state::load_config().is_some();
-    let target = has_cluster.then(|| Target::read(global_args, &OverrideArgs::default())).transpose()?;
+    let target = has_cluster.then(|| Target::read(global_args)).transpose()?;
     let config = target.as_ref().map(|target| &*target.config);
     let state_dir = config.map_or_else(local_state::state_path, |config| config.state_dir.clone());
     let ca_dir = state_dir.join(CA_DIR);

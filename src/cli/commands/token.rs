@@ -14,7 +14,7 @@ use overlay_transport::members::MemberConnection;
 use serde_json::{Map, Value};
 
 use super::members::call_members;
-use crate::cli::arguments::{GlobalArgs, ListArgs, ListFormat, OverrideArgs};
+use crate::cli::arguments::{GlobalArgs, ListArgs, ListFormat};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::json::to_json;
 use crate::cli::target::Target;
@@ -98,7 +98,7 @@ pub(super) fn generate(
     tables: TableScope,
     lifetime: Option<Duration>,
 ) -> Result<(String, AccessToken), CliError> {
-    let digits = key_file::generate().map_err(|error| CliError::from_error(Exit::FAILED, &error))?;
+    let digits = key_file::generate().map_err(CliError::failed)?;
     let secret = format!("{TOKEN_PREFIX}{digits}");
     let hash = token_hash(&secret);
     let created_s = os::unix_time().as_secs();
@@ -125,7 +125,7 @@ pub(super) fn generate(
 
 /// Returns the only team of the configuration. Without a configuration, assumes the default, which the Leader checks.
 fn only_team(global_args: &GlobalArgs) -> Result<String, CliError> {
-    let target = Target::read(global_args, &OverrideArgs::default()).ok().filter(|_| global_args.leader.is_empty());
+    let target = Target::read(global_args).ok().filter(|_| global_args.leader.is_empty());
     let teams: Vec<String> =
         target.iter().flat_map(|target| target.config.teams.keys()).map(ToString::to_string).collect();
     match teams.as_slice() {

@@ -6,8 +6,8 @@ use overlay_cluster::routing::trace::{Trace, TraceBranch, TraceHop};
 use overlay_core::NodeId;
 use overlay_output::table::{TextTable, format_count};
 
-use crate::cli::arguments::{GlobalArgs, ListFormat, OverrideArgs, TraceArgs};
-use crate::cli::error::{CliError, Exit};
+use crate::cli::arguments::{GlobalArgs, ListFormat, TraceArgs};
+use crate::cli::error::{CliError, Exit, to_cli_error};
 use crate::cli::json::to_json;
 use crate::cli::target::{self, Target};
 
@@ -17,7 +17,7 @@ pub fn run(global_args: &GlobalArgs, arguments: &TraceArgs) -> Result<Exit, CliE
     let client = match &arguments.id {
         None => target::leader_client(global_args, &runtime)?,
         Some(id) => {
-            let target = Target::read(global_args, &OverrideArgs::default())?;
+            let target = Target::read(global_args)?;
             let address = target.address(&target.configured_node_id(id)?)?;
             let _runtime_guard = runtime.enter();
             target.client_for(&address)?
@@ -25,9 +25,7 @@ pub fn run(global_args: &GlobalArgs, arguments: &TraceArgs) -> Result<Exit, CliE
     };
     let time_left = Duration::try_from_secs_f64(arguments.timeout)
         .map_err(|_| CliError::new(Exit::USAGE, format!("invalid timeout: {} seconds", arguments.timeout)))?;
-    let trace = runtime
-        .block_on(client.trace(time_left))
-        .map_err(|failure| CliError::from_failure(&failure, client.address()))?;
+    let trace = runtime.block_on(client.trace(time_left)).map_err(to_cli_error(&client))?;
     match arguments.format.unwrap_or(ListFormat::Table) {
         ListFormat::Json => println!("{}", to_json(&trace)?),
         ListFormat::Csv => {

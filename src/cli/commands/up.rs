@@ -62,7 +62,7 @@ pub fn run(global_args: &GlobalArgs, arguments: &UpArgs) -> Result<Exit, CliErro
             return Err(CliError::new(Exit::FAILED, format!("{id} is already running{detail}"))
                 .hint("stop it with `overlay down`"));
         }
-        state_format::check_node(&target.config, id).map_err(|error| CliError::from_error(Exit::FAILED, &error))?;
+        state_format::check_node(&target.config, id).map_err(CliError::failed)?;
     }
     ensure_key(&target)?;
     tls::local_hosts(&target).iter().try_for_each(|host| tls::prepare_host(&target, host))?;
@@ -454,7 +454,7 @@ async fn stop_all(target: &Target, started: &mut [NodeProcess]) {
 
 /// Stops the nodes that are running on this host.
 pub fn down(global_args: &GlobalArgs, arguments: &DownArgs) -> Result<Exit, CliError> {
-    let target = Target::read(global_args, &Default::default())?;
+    let target = Target::read(global_args)?;
     // Check every node, since one may be running here even though this host no longer has its address.
     let mut ids: Vec<NodeId> = target.config.processes.keys().cloned().collect();
     if !arguments.only.is_empty() {

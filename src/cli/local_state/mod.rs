@@ -133,7 +133,7 @@ pub fn rename_node_dir(id: &NodeId, old_port: u16, new_port: u16) -> Result<(), 
         _ => return Ok(()),
     };
     let result = files::rename(current, &target);
-    result.map_err(|error| CliError::with_cause(Exit::FAILED, format!("cannot rename {}", current.display()), &error))
+    result.map_err(CliError::context(format!("cannot rename {}", current.display())))
 }
 
 /// Returns the cluster key of the current directory; see [`key_in`].

@@ -55,8 +55,7 @@ impl JoinRecord {
             holds_data: true,
         };
         let joining_process = JoiningProcess { process: &process, state_dir: &state_path(), dataset_root };
-        Config::from_shared_json(&self.shared_config, joining_process)
-            .map_err(|error| CliError::from_error(Exit::FAILED, &error))
+        Config::from_shared_json(&self.shared_config, joining_process).map_err(CliError::failed)
     }
 
     /// Returns the last known addresses of the other members, in order of succession.

@@ -113,9 +113,7 @@ pub fn move_if_port_taken() -> Result<(), CliError> {
 /// Moves the node, whose port is in use, to a free one.
 pub fn move_to_free_port(config: &Config, id: &NodeId) -> Result<(), CliError> {
     let address = NodeAddress::with_free_port(Ipv4Addr::LOCALHOST.into(), None);
-    let address = address.map_err(|error| {
-        CliError::with_cause(Exit::FAILED, "cannot find a free port on 127.0.0.1 for the node", &error)
-    })?;
+    let address = address.map_err(CliError::context("cannot find a free port on 127.0.0.1 for the node"))?;
     eprintln!("port {} is in use; {id} moves to {}", config.leader().port, address.host_port());
     change_address(id, config.leader().port, &address)
 }
@@ -170,7 +168,5 @@ fn write_config(document: &Value) -> Result<(), CliError> {
     let result = fs::create_dir_all(state_path())
         .and_then(|()| Ok(serde_json::to_vec_pretty(document)?))
         .and_then(|text| Disk::default().replace(&generated_config_path(), &text));
-    result.map_err(|error| {
-        CliError::with_cause(Exit::FAILED, format!("cannot write {}", generated_config_path().display()), &error)
-    })
+    result.map_err(CliError::context(format!("cannot write {}", generated_config_path().display())))
 }

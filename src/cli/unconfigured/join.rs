@@ -112,7 +112,7 @@ pub fn join(arguments: &NodeArgs, invitation: Option<&str>) -> Result<(Config, N
             (Err(failure), Some(previous)) if failure.reason == Some(Reason::HasLeft) => {
                 let config = previous.config(None)?;
                 let directory = RetiredDirectory::for_stopped_node(&config, &previous.id);
-                let directory = directory.map_err(|error| CliError::from_error(Exit::FAILED, &error))?;
+                let directory = directory.map_err(CliError::failed)?;
                 local_state::retire(&config, &previous.id, directory)?;
                 continue;
             }
@@ -264,7 +264,6 @@ fn choose_address(
     };
     let previous_host = || previous.and_then(|record| record.host.parse().ok());
     let host: IpAddr = peers.iter().find_map(local_ip_for).or_else(previous_host).unwrap_or(Ipv4Addr::LOCALHOST.into());
-    NodeAddress::with_free_port(host, previous.map(|record| record.port)).map_err(|error| {
-        CliError::with_cause(Exit::FAILED, format!("cannot find a free port on {host} for the node"), &error)
-    })
+    NodeAddress::with_free_port(host, previous.map(|record| record.port))
+        .map_err(CliError::context(format!("cannot find a free port on {host} for the node")))
 }

@@ -20,7 +20,7 @@ use super::target::{self, Target};
 
 /// Creates the configuration of a single node for `overlay up`, or reuses the one from an earlier start.
 pub fn ensure_config() -> Result<(), CliError> {
-    state_format::check_all_nodes(&state_path()).map_err(|error| CliError::from_error(Exit::FAILED, &error))?;
+    state_format::check_all_nodes(&state_path()).map_err(CliError::failed)?;
     if local_state::generated_config_path().exists() {
         return bootstrap::move_if_port_taken();
     }
@@ -51,7 +51,7 @@ pub fn resolve_node(arguments: &NodeArgs) -> Result<(Target, NodeId), CliError> 
         );
         return Err(CliError::new(Exit::USAGE, "--plaintext is given, but this node has a TLS certificate").hint(hint));
     }
-    state_format::check_all_nodes(&state_path()).map_err(|error| CliError::from_error(Exit::FAILED, &error))?;
+    state_format::check_all_nodes(&state_path()).map_err(CliError::failed)?;
     local_state::save_key_from_env(&state_path())?;
     let (mut config, id) = match &arguments.join {
         Some(invitation) => join::join(arguments, Some(invitation))?,

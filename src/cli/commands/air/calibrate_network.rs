@@ -9,8 +9,7 @@ use overlay_transport::objects::{ObjectRequest, Objects};
 
 use super::calibrate::{Format, formula};
 use super::session::Session;
-use crate::cli::commands::table::to_cli_error;
-use crate::cli::error::{CliError, Exit};
+use crate::cli::error::{CliError, Exit, to_cli_error};
 use crate::cli::json::to_json;
 
 /// The time between two runs of the job. Most find that the day's fits exist.

@@ -15,9 +15,9 @@ use overlay_transport::services::TableEdit;
 
 use super::network::choose;
 use super::session::Session;
-use crate::cli::commands::table::{edit, fetch_entries, find_schema, to_cli_error};
+use crate::cli::commands::table::{edit, fetch_entries, find_schema};
 use crate::cli::empty_result::{QueryExecutor, check_codes, measures};
-use crate::cli::error::{CliError, Exit};
+use crate::cli::error::{CliError, Exit, to_cli_error};
 
 #[derive(Debug, Args)]
 pub struct DeclareArgs {

@@ -128,7 +128,7 @@ fn add(global: &GlobalArgs, args: AddArgs) -> Result<(), CliError> {
         Box::new(NewDevice { kind, mapping, table, team, site_name: None, position, status, gateway, broker, topic });
     let mut printed_notes = BTreeSet::new();
     for name in names {
-        let random_digits = key_file::generate().map_err(|error| CliError::from_error(Exit::FAILED, &error))?;
+        let random_digits = key_file::generate().map_err(CliError::failed)?;
         let reply = send(global, DeviceRequest::Add { name: name.clone(), device: device.clone(), random_digits })?;
         // A token is shown only once, so print it before the next device can fail.
         if has_several {

@@ -15,8 +15,8 @@ use overlay_core::network::{LIMITS_BYTES_MAX, Network, Rules};
 use overlay_output::table::TextTable;
 use overlay_transport::objects::{AlertStatus, ObjectRequest, RulesChange, RulesChoice};
 
-use crate::cli::commands::table::{fetch_entries, find_schema, to_cli_error};
-use crate::cli::error::{CliError, Exit};
+use crate::cli::commands::table::{fetch_entries, find_schema};
+use crate::cli::error::{CliError, Exit, to_cli_error};
 
 #[derive(Debug, Args)]
 pub struct NetworkArgs {

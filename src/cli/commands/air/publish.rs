@@ -11,7 +11,7 @@ use overlay_core::jurisdiction::Jurisdiction;
 use overlay_transport::objects::{ObjectRequest, RulesChoice};
 
 use super::network::choose;
-use crate::cli::arguments::{GlobalArgs, OverrideArgs};
+use crate::cli::arguments::GlobalArgs;
 use crate::cli::commands::{call_leader, console};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::target::Target;
@@ -130,7 +130,7 @@ pub fn run(global: &GlobalArgs, args: PublishArgs) -> Result<Exit, CliError> {
         _ => {}
     }
     pages.retain(|page| table.as_ref().is_none_or(|table| page.table == *table));
-    let target = Target::read(global, &OverrideArgs::default()).ok().filter(|_| global.leader.is_empty());
+    let target = Target::read(global).ok().filter(|_| global.leader.is_empty());
     let root = console::url(target.as_ref(), &status, uses_tls).unwrap_or_else(|| "/".to_owned());
     if !pages.is_empty() {
         console::warn_if_not_built("visitors see no map");

@@ -19,10 +19,9 @@ use overlay_output::table::format_bytes;
 use overlay_transport::objects::{JobState, ObjectRequest};
 
 pub use self::restore::RestoreArgs;
-use super::table::to_cli_error;
 use super::with_leader;
 use crate::cli::arguments::GlobalArgs;
-use crate::cli::error::{CliError, Exit};
+use crate::cli::error::{CliError, Exit, to_cli_error};
 
 /// The number of partitions in transit. Each is held in memory, and occupies one of a node's few transfer slots.
 const CONCURRENT_COPIES: usize = 2;

@@ -6,8 +6,7 @@ use overlay_core::plural::plural;
 use overlay_export::archive::Archive;
 use overlay_export::repair::{fill_gap, is_readable, replace};
 
-use crate::cli::commands::table::to_cli_error;
-use crate::cli::error::{CliError, Exit};
+use crate::cli::error::{CliError, Exit, to_cli_error};
 
 const NOT_IN_BACKUP: &str = "the backup has no intact copy of this version; see docs/operate/backup.md#repair";
 

@@ -32,8 +32,7 @@ use overlay_transport::services::{TableEdit, TableWrite};
 
 use super::{CONCURRENT_COPIES, repair, report_omissions, tokens};
 use crate::cli::arguments::GlobalArgs;
-use crate::cli::commands::table::to_cli_error;
-use crate::cli::error::{CliError, Exit};
+use crate::cli::error::{CliError, Exit, to_cli_error};
 use crate::cli::target;
 
 #[derive(Debug, clap::Args)]

@@ -7,8 +7,7 @@ use overlay_cluster::tokens::AccessToken;
 use overlay_export::archive::Archive;
 use overlay_host::os;
 
-use crate::cli::commands::table::to_cli_error;
-use crate::cli::error::{CliError, Exit};
+use crate::cli::error::{CliError, Exit, to_cli_error};
 
 pub const NOT_SAVED: &str =
     "the snapshot has no access tokens, so devices would need new ones; a backup by an administrator keeps them";

@@ -110,7 +110,7 @@ async fn run_steps(arguments: &DemoArgs, invocation: &Invocation, sandbox: &mut 
     out.step("Clean up", "Each node finishes its queries and exits. The temporary directory is removed.").await?;
     out.field("stopped", &sandbox.stop().await?)?;
     let message = format!("cannot remove {}", sandbox.directory().display());
-    sandbox.remove().map_err(|error| CliError::with_cause(Exit::FAILED, message, &error))?;
+    sandbox.remove().map_err(CliError::context(message))?;
     out.field("total time", &format!("{:.1} s", start.elapsed().as_secs_f64()))?;
     out.blank()?;
     out.note("To run your own queries, keep the cluster running:")?;

@@ -8,7 +8,7 @@ use overlay_output::table::{TextTable, format_bytes, format_count};
 use overlay_output::{footer, write_table};
 
 use super::queries::QueryResult;
-use crate::cli::error::{CliError, Exit};
+use crate::cli::error::CliError;
 
 /// Formats a row count: `1,200 rows`.
 pub fn format_rows(count: u64) -> String {
@@ -19,7 +19,7 @@ pub fn format_rows(count: u64) -> String {
 pub fn first_rows(result: &QueryResult, shown_max: usize) -> Result<String, CliError> {
     let mut text = Vec::new();
     write_table(&mut text, &result.schema, &result.batches, Some(shown_max), 0)
-        .map_err(|error| CliError::with_cause(Exit::FAILED, "cannot format the rows of the demo summary", &error))?;
+        .map_err(CliError::context("cannot format the rows of the demo summary"))?;
     let table = String::from_utf8_lossy(&text);
     Ok(match result.footer.rows.saturating_sub(shown_max as u64) {
         0 => table.into_owned(),

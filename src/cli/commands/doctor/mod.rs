@@ -30,7 +30,7 @@ use finding::{DoctorReport, Finding};
 use overlay_config::{Config, ConfigError};
 
 use super::{faults, job};
-use crate::cli::arguments::{DoctorArgs, GlobalArgs, OverrideArgs};
+use crate::cli::arguments::{DoctorArgs, GlobalArgs};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::memory::fit_local_limits;
 use crate::cli::spawn;
@@ -66,7 +66,7 @@ fn config_error_findings(error: &ConfigError) -> Vec<Finding> {
 }
 
 fn run_checks(global_args: &GlobalArgs, report: &mut DoctorReport) -> Result<(), CliError> {
-    let mut target = Target::read(global_args, &OverrideArgs::default())?;
+    let mut target = Target::read(global_args)?;
     let limits = fit_local_limits(&mut target)?;
     let target = Arc::new(target);
     let flag = target::config_flag(global_args);

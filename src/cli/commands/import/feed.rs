@@ -25,8 +25,7 @@ use overlay_output::table::format_count;
 use super::write::Rows;
 use super::{Import, parser_stopped, spawn_parser};
 use crate::cli::arguments::FeedArgs;
-use crate::cli::commands::table::to_cli_error;
-use crate::cli::error::{CliError, Exit};
+use crate::cli::error::{CliError, Exit, to_cli_error};
 
 /// The number of ranges of missing hours that are printed.
 const LISTED_MAX: usize = 8;
@@ -175,8 +174,8 @@ impl Feed<'_> {
 fn skip_hour(error: FeedError, bar: &ProgressBar) -> Result<Option<RowCounts>, CliError> {
     match error {
         FeedError::Missing(_) => {}
-        FeedError::Malformed(_) => bar.suspend(|| failed(error).print()),
-        _ => return Err(failed(error)),
+        FeedError::Malformed(_) => bar.suspend(|| CliError::failed(error).print()),
+        _ => return Err(CliError::failed(error)),
     }
     Ok(None)
 }
@@ -184,11 +183,7 @@ fn skip_hour(error: FeedError, bar: &ProgressBar) -> Result<Option<RowCounts>, C
 async fn prepare(input: Input, options: Options) -> Result<Prepared, CliError> {
     let prepared = spawn_parser(move || overlay_import::prepare(vec![input], &options)).await;
     // The library's hints name flags that do not apply here.
-    prepared.map_err(|error| parser_stopped(&error))?.map_err(failed)
-}
-
-fn failed(error: impl std::error::Error) -> CliError {
-    CliError::from_error(Exit::FAILED, &error)
+    prepared.map_err(|error| parser_stopped(&error))?.map_err(CliError::failed)
 }
 
 impl Pass {

@@ -19,8 +19,7 @@ use tempfile::TempDir;
 use super::progress::ImportProgress;
 use super::write::Rows;
 use super::{Import, STDIN, parser_stopped, spawn_parser};
-use crate::cli::commands::table::to_cli_error;
-use crate::cli::error::{CliError, Exit};
+use crate::cli::error::{CliError, Exit, to_cli_error};
 use crate::cli::interrupt::Interrupt;
 
 /// The directory for temporary files unless `TMPDIR` is set. They can be as large as the input, and `/tmp` is often in

@@ -34,9 +34,9 @@ use overlay_node::write::check_table_name;
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 
-use super::table::{find_entry, to_cli_error};
+use super::table::find_entry;
 use crate::cli::arguments::{AIRNOW_FEED, GlobalArgs, ImportArgs, ImportOptions, SpecArgs};
-use crate::cli::error::{CliError, Exit};
+use crate::cli::error::{CliError, Exit, to_cli_error};
 use crate::cli::interrupt::Interrupt;
 use crate::cli::target;
 

@@ -23,8 +23,7 @@ use tokio::task::JoinError;
 use super::progress::ImportProgress;
 use super::{parser_stopped, spawn_parser};
 use crate::cli::arguments::{ImportOptions, SpecArgs};
-use crate::cli::commands::table::to_cli_error;
-use crate::cli::error::{CliError, Exit};
+use crate::cli::error::{CliError, Exit, to_cli_error};
 use crate::cli::interrupt::Interrupt;
 
 /// The number of attempts to write a batch, one per second. Together they outlast a failover.

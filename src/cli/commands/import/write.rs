@@ -21,8 +21,8 @@ use overlay_transport::services::{TableWrite, WriteOutcome};
 use super::Import;
 use super::progress::ImportProgress;
 use crate::cli::commands::air::network::describe_jurisdiction;
-use crate::cli::commands::table::{adoption_note, to_cli_error};
-use crate::cli::error::{CliError, Exit};
+use crate::cli::commands::table::adoption_note;
+use crate::cli::error::{CliError, Exit, to_cli_error};
 
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 /// How long Ctrl-C waits for the outcome of a write that the Leader may already be committing.

@@ -18,7 +18,7 @@ use tokio::runtime::Runtime;
 
 use crate::cli::arguments::GlobalArgs;
 use crate::cli::empty_result::QueryExecutor;
-use crate::cli::error::CliError;
+use crate::cli::error::{CliError, to_cli_error};
 use crate::cli::target;
 
 /// How long a key press waits for the names of tables and columns.
@@ -43,7 +43,7 @@ impl Completion {
         let runtime = target::io_runtime()?;
         let client = target::leader_client(global, &runtime)?;
         let status = runtime.block_on(client.status(LOOKUP_TIMEOUT * 5));
-        status.map_err(|failure| CliError::from_failure(&failure, client.address()))?;
+        status.map_err(to_cli_error(&client))?;
         Ok(Completion { client, runtime })
     }
 

@@ -255,7 +255,7 @@ fn key_names(schema: &TableSchema) -> Vec<&str> {
 
 /// Prints rows as CSV. Their cells may contain any character.
 pub fn print_csv<const N: usize>(headings: [&str; N], rows: &[[String; N]]) -> Result<(), CliError> {
-    print!("{}", to_csv(headings, rows).map_err(|error| CliError::from_error(Exit::FAILED, &error))?);
+    print!("{}", to_csv(headings, rows).map_err(CliError::failed)?);
     Ok(())
 }
 

@@ -22,8 +22,8 @@ use overlay_output::{OutputFileFormat, RowOutput, unassigned_days};
 use overlay_storage::rows::concat_rows;
 use overlay_storage::{Error, PartitionDirWriter, PartitionReplica};
 
-use super::{find_table, to_cli_error};
-use crate::cli::error::{CliError, Exit};
+use super::find_table;
+use crate::cli::error::{CliError, Exit, to_cli_error};
 
 /// Maximum number of partitions downloaded concurrently.
 const CONCURRENT_FETCHES_MAX: usize = 2;
@@ -66,7 +66,7 @@ impl Export {
                 return table.map(Export::Delta).map_err(CliError::from_export);
             }
         };
-        export.map_err(write_error)
+        export.map_err(CliError::failed)
     }
 
     /// Writes one partition and returns the number of bytes written.
@@ -77,7 +77,7 @@ impl Export {
             Export::Csv(file) => file.add(partition),
             Export::Delta(table) => return table.add(partition).await.map_err(CliError::from_export),
         };
-        bytes.map_err(write_error)
+        bytes.map_err(CliError::failed)
     }
 
     async fn commit(self) -> Result<(), CliError> {
@@ -87,12 +87,8 @@ impl Export {
             Export::Csv(file) => file.output.finish().map_err(io_error(&file.path)),
             Export::Delta(table) => return table.commit().await.map_err(CliError::from_export),
         };
-        committed.map_err(write_error)
+        committed.map_err(CliError::failed)
     }
-}
-
-fn write_error(error: Error) -> CliError {
-    CliError::from_error(Exit::FAILED, &error)
 }
 
 /// One CSV file with a header, which appears when it is complete.

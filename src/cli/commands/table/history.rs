@@ -11,9 +11,9 @@ use overlay_transport::services::TableEdit;
 use serde_json::{Value, json};
 
 use super::describe::{print_csv, print_json};
-use super::{edit, find_entry, not_found, to_cli_error};
+use super::{edit, find_entry, not_found};
 use crate::cli::arguments::ListFormat;
-use crate::cli::error::{CliError, Exit};
+use crate::cli::error::{CliError, Exit, to_cli_error};
 
 const HEADINGS: [&str; 10] =
     [">version", "time", "user", "change", ">inserted", ">updated", ">deleted", ">rows", ">before", ">undone_by"];

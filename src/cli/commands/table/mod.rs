@@ -16,7 +16,6 @@ use overlay_cluster::tables::names::is_object_name;
 use overlay_cluster::tables::networks::{listed_network, stored_network};
 use overlay_cluster::tables::{Origin, Retention, TableEntry, TableVersion};
 use overlay_core::TableSchema;
-use overlay_core::api::failure::Failure;
 use overlay_core::pinned_table::is_listed;
 use overlay_core::plural::{agree, plural};
 use overlay_core::view::not_a_table_message;
@@ -30,8 +29,7 @@ use overlay_output::table::format_count;
 use super::TableCommand;
 use super::air::{declare, network};
 use crate::cli::arguments::{GlobalArgs, ListFormat};
-use crate::cli::error::{CliError, Exit};
-use crate::cli::target;
+use crate::cli::error::{CliError, Exit, to_cli_error};
 
 /// Catalog entries with their table names. A table that was changed on both sides of a network split has one entry
 /// per side.
@@ -42,81 +40,69 @@ pub(super) const PAUSE_CAUSE: &str = "the clock has advanced further than the el
 
 /// Runs a `table` subcommand.
 pub fn run(global: &GlobalArgs, command: TableCommand) -> Result<Exit, CliError> {
-    let runtime = target::io_runtime()?;
-    let client = target::leader_client(global, &runtime)?;
-    let task = async {
-        match command {
-            TableCommand::Export { name, output, format, csv } => {
-                export::run(&client, &name, &output, if csv { ExportFormat::Csv } else { format }).await
-            }
-            TableCommand::List { tags, format } => {
-                let mut entries = fetch_entries(&client).await?;
-                entries.retain(|(name, entry)| entry.current().is_none_or(|version| is_listed(name, &version.schema)));
-                let has_all_tags = |entry: &TableEntry| tags.iter().all(|tag| entry.tags.contains(tag));
-                let matching = entries
-                    .iter()
-                    .filter(|(name, entry)| !is_object_name(name) && has_all_tags(entry))
-                    .cloned()
-                    .collect();
-                let empty_message = match tags.is_empty() {
-                    true => "no tables; create one with `overlay import FILE`",
-                    false => "no table has all of these tags",
-                };
-                list(&matching, &entries, format.unwrap_or(ListFormat::Table), empty_message)
-            }
-            TableCommand::Conflicts { format } => {
-                let all_entries = fetch_entries(&client).await?;
-                let has_conflict = |name: &String| all_entries.iter().filter(|(other, _)| other == name).count() > 1;
-                let conflicts = all_entries.iter().filter(|(name, _)| has_conflict(name)).cloned().collect();
-                list(&conflicts, &all_entries, format.unwrap_or(ListFormat::Table), "no conflicts")
-            }
-            TableCommand::Show { name, format } => {
-                let entries = fetch_entries(&client).await?;
-                let format = format.unwrap_or(ListFormat::Table);
-                match find_view(&entries, &name) {
-                    Some(view) => show_view(&name, &view, format),
-                    None => show(name.clone(), find_table(&entries, &name)?, listed_network(&entries, &name), format),
-                }
-            }
-            TableCommand::Declare(args) => declare::run(&client, *args).await,
-            TableCommand::Network(_) => unreachable!("these commands make their own clients"),
-            TableCommand::Remove { name } => {
-                network::leave(&client, &name).await?;
-                edit(&client, &name, TableEdit::Remove, "removed").await
-            }
-            TableCommand::History { name, format } => {
-                history::list(&client, &name, format.unwrap_or(ListFormat::Table)).await
-            }
-            TableCommand::Undo { name, number } => history::undo(&client, &name, number).await,
-            TableCommand::Purge { name } => history::purge(&client, &name).await,
-            TableCommand::Retain { name, period } => retain(&client, &name, &period).await,
-            TableCommand::Rename { name, to } => {
-                let outcome = format!("renamed to {to}");
-                edit(&client, &name, TableEdit::Rename(to), &outcome).await
-            }
-            TableCommand::Tag { name, tags } => {
-                let added = tags.into_iter().collect();
-                let removed = BTreeSet::new();
-                edit(&client, &name, TableEdit::Tag { added, removed }, "tagged").await
-            }
-            TableCommand::Untag { name, tags } => {
-                let added = BTreeSet::new();
-                let removed = tags.into_iter().collect();
-                edit(&client, &name, TableEdit::Tag { added, removed }, "untagged").await
-            }
-            TableCommand::Resolve { name, keep, abandon_log: true, .. } => {
-                edit(&client, &name, TableEdit::AbandonLog { keep }, "no longer waits for the rows of its logs").await
-            }
-            TableCommand::Resolve { name, keep, replace, .. } => {
-                edit(&client, &name, TableEdit::Resolve { keep, replace }, "resolved").await
+    super::with_leader(global, async |client| match command {
+        TableCommand::Export { name, output, format, csv } => {
+            export::run(client, &name, &output, if csv { ExportFormat::Csv } else { format }).await
+        }
+        TableCommand::List { tags, format } => {
+            let mut entries = fetch_entries(client).await?;
+            entries.retain(|(name, entry)| entry.current().is_none_or(|version| is_listed(name, &version.schema)));
+            let has_all_tags = |entry: &TableEntry| tags.iter().all(|tag| entry.tags.contains(tag));
+            let matching =
+                entries.iter().filter(|(name, entry)| !is_object_name(name) && has_all_tags(entry)).cloned().collect();
+            let empty_message = match tags.is_empty() {
+                true => "no tables; create one with `overlay import FILE`",
+                false => "no table has all of these tags",
+            };
+            list(&matching, &entries, format.unwrap_or(ListFormat::Table), empty_message)
+        }
+        TableCommand::Conflicts { format } => {
+            let all_entries = fetch_entries(client).await?;
+            let has_conflict = |name: &String| all_entries.iter().filter(|(other, _)| other == name).count() > 1;
+            let conflicts = all_entries.iter().filter(|(name, _)| has_conflict(name)).cloned().collect();
+            list(&conflicts, &all_entries, format.unwrap_or(ListFormat::Table), "no conflicts")
+        }
+        TableCommand::Show { name, format } => {
+            let entries = fetch_entries(client).await?;
+            let format = format.unwrap_or(ListFormat::Table);
+            match find_view(&entries, &name) {
+                Some(view) => show_view(&name, &view, format),
+                None => show(name.clone(), find_table(&entries, &name)?, listed_network(&entries, &name), format),
             }
         }
-    };
-    runtime.block_on(task)
-}
-
-pub(super) fn to_cli_error(client: &Client) -> impl Fn(Failure) -> CliError + '_ {
-    |failure| CliError::from_failure(&failure, client.address())
+        TableCommand::Declare(args) => declare::run(client, *args).await,
+        TableCommand::Network(_) => unreachable!("these commands make their own clients"),
+        TableCommand::Remove { name } => {
+            network::leave(client, &name).await?;
+            edit(client, &name, TableEdit::Remove, "removed").await
+        }
+        TableCommand::History { name, format } => {
+            history::list(client, &name, format.unwrap_or(ListFormat::Table)).await
+        }
+        TableCommand::Undo { name, number } => history::undo(client, &name, number).await,
+        TableCommand::Purge { name } => history::purge(client, &name).await,
+        TableCommand::Retain { name, period } => retain(client, &name, &period).await,
+        TableCommand::Rename { name, to } => {
+            let outcome = format!("renamed to {to}");
+            edit(client, &name, TableEdit::Rename(to), &outcome).await
+        }
+        TableCommand::Tag { name, tags } => {
+            let added = tags.into_iter().collect();
+            let removed = BTreeSet::new();
+            edit(client, &name, TableEdit::Tag { added, removed }, "tagged").await
+        }
+        TableCommand::Untag { name, tags } => {
+            let added = BTreeSet::new();
+            let removed = tags.into_iter().collect();
+            edit(client, &name, TableEdit::Tag { added, removed }, "untagged").await
+        }
+        TableCommand::Resolve { name, keep, abandon_log: true, .. } => {
+            edit(client, &name, TableEdit::AbandonLog { keep }, "no longer waits for the rows of its logs").await
+        }
+        TableCommand::Resolve { name, keep, replace, .. } => {
+            edit(client, &name, TableEdit::Resolve { keep, replace }, "resolved").await
+        }
+    })
 }
 
 pub(crate) async fn fetch_entries(client: &Client) -> Result<NamedEntries, CliError> {

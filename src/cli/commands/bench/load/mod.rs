@@ -44,7 +44,7 @@ use serde_json::{Map, Value, json};
 use tokio::sync::watch;
 
 use crate::cli::arguments::GlobalArgs;
-use crate::cli::error::{CliError, Exit};
+use crate::cli::error::{CliError, Exit, to_cli_error};
 use crate::cli::interrupt::{Interrupt, interrupted_error};
 use crate::cli::target;
 
@@ -61,7 +61,7 @@ pub fn run(global: &GlobalArgs, arguments: &LoadArgs) -> Result<Exit, CliError> 
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
-        .map_err(|error| CliError::with_cause(Exit::FAILED, "cannot start the async runtime", &error))?;
+        .map_err(CliError::context("cannot start the async runtime"))?;
     let client = target::leader_client(global, &runtime)?;
     // The first interrupt stops the run and allows unlimited time to finish. A second one exits without a report.
     let interrupt = Interrupt::listen(Duration::MAX)?;
@@ -125,8 +125,8 @@ async fn measure(
         failures: failure_counts(&stats.snapshot()),
     };
     let text = report.render(terminal_width(&console::Term::stdout()));
-    let json = serde_json::to_string_pretty(&report)
-        .map_err(|error| CliError::with_cause(Exit::FAILED, "cannot serialize the report as JSON", &error))?;
+    let json =
+        serde_json::to_string_pretty(&report).map_err(CliError::context("cannot serialize the report as JSON"))?;
     write_reports(arguments, &report.render(None), &json, &records)?;
     println!("{}", if arguments.json { &json } else { &text });
     if is_interrupted {
@@ -150,7 +150,7 @@ async fn expected_rows(
     let spec = query.spec(team.clone(), options);
     // Open the query directly first, so that an invalid query is reported as `overlay query` would report it.
     let opened = client.open_with_retry(spec, |_, _| ()).await;
-    let mut reader = opened.map_err(|failure| CliError::from_failure(&failure, client.address()))?;
+    let mut reader = opened.map_err(to_cli_error(client))?;
     reader.cancel().await;
     let outcome = send(client, query, team, SendOptions { retry: true, ..options }).await;
     match outcome.status {

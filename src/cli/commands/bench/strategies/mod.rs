@@ -196,7 +196,7 @@ fn find_dataset(root: &Path) -> Result<PathBuf, CliError> {
     Dataset::open(root).map_err(|error| {
         CliError::from_error(Exit::USAGE, &error).hint("omit --data to compare the strategies on generated data")
     })?;
-    std::path::absolute(root).map_err(|error| CliError::from_error(Exit::FAILED, &error))
+    std::path::absolute(root).map_err(CliError::failed)
 }
 
 /// Gives green the first quarter of the days and pink the others, about as the shipped configuration does.

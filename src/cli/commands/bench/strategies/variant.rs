@@ -12,7 +12,7 @@ use overlay_core::api::snapshot::{Strategies, StrategyChange};
 use overlay_scheduler::{chunking, fairness};
 use serde::Serialize;
 
-use crate::cli::error::CliError;
+use crate::cli::error::{CliError, to_cli_error};
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -92,5 +92,5 @@ impl fmt::Display for Variant {
 }
 
 async fn control(client: &Client, change: StrategyChange) -> Result<Strategies, CliError> {
-    client.control(change, CALL_TIMEOUT).await.map_err(|failure| CliError::from_failure(&failure, client.address()))
+    client.control(change, CALL_TIMEOUT).await.map_err(to_cli_error(client))
 }

@@ -23,7 +23,7 @@ use tokio::sync::watch;
 use super::variant::Variant;
 use crate::cli::commands::bench::load::generator::{self, LoadRun, RequestSource};
 use crate::cli::commands::bench::load::request::{MixQuery, SendOptions};
-use crate::cli::error::{CliError, Exit};
+use crate::cli::error::{CliError, Exit, to_cli_error};
 
 /// Each team, and the number of requests that it keeps outstanding under load. Green has enough to use half of the
 /// Leader's permits, but gets a fifth in the order of arrival.
@@ -145,13 +145,12 @@ fn send_options(variant: &Variant) -> SendOptions {
 }
 
 async fn fetch_digest(client: &Client, query: &MixQuery, variant: &Variant) -> Result<ResultDigest, CliError> {
-    let to_cli_error = |failure| CliError::from_failure(&failure, client.address());
-    let mut reader = client.open(query.spec(None, send_options(variant))).await.map_err(to_cli_error)?;
+    let mut reader = client.open(query.spec(None, send_options(variant))).await.map_err(to_cli_error(client))?;
     let mut digest = ResultDigest::default();
     while let Some(batch) = reader.next().await {
-        digest.add(&batch.map_err(to_cli_error)?).map_err(|error| {
-            CliError::with_cause(Exit::FAILED, format!("cannot compare the rows of {:?}", query.name), &error)
-        })?;
+        digest
+            .add(&batch.map_err(to_cli_error(client))?)
+            .map_err(CliError::context(format!("cannot compare the rows of {:?}", query.name)))?;
     }
     reader.cancel().await;
     Ok(digest)
