@@ -1,7 +1,7 @@
 //! The single integration test binary. It tests in-process nodes, the engine on simulated networks, and the built
 //! executables, against expected results computed from the CSV files.
 //!
-//! A test that takes more than two CPU seconds is ignored as long, and `tests/long` runs it in CI. The exceptions are
+//! A test that takes 1.5 CPU seconds or more is ignored as long, and `tests/long` runs it in CI. The exceptions are
 //! the `.slt` files and the tests in `offers.txt`.
 
 #![allow(clippy::disallowed_methods)]

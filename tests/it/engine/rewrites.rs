@@ -620,6 +620,7 @@ const AREAS: &str = "(VALUES (10, 'north'), (20, 'south'), (30, 'west')) areas (
 
 /// The table is large enough for a parallel plan, unless a condition is expected to exclude most rows.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn lookup_tables_choose_the_series_on_one_thread() {
     let node = network(15, 3100);
     let joins =

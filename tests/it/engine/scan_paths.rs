@@ -316,6 +316,7 @@ fn random_condition(random: &mut Rng) -> String {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn all_scan_paths_return_the_same_rows() {
     let mut queries = 0;
     let mut rows = 0;
@@ -559,6 +560,7 @@ impl IngestedDataset {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn partitions_on_disk_return_the_same_rows() {
     let ingested = IngestedDataset::new(9);
     let [in_memory, on_disk] = [3, 1].map(|days| ingested.node(days));

@@ -104,6 +104,7 @@ async fn aggregates_match_the_reference() {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn joins_match_the_reference() {
     let ingested = IngestedDataset::new(43);
     let mut random = Rng::with_seed(43);

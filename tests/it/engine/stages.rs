@@ -215,6 +215,7 @@ pub(super) async fn check_against_equivalent(
 /// Sites come and go, so some of the shared runs are empty in each partition. The scans are long enough for larger jobs,
 /// and selective enough for the matches of several zones to be aggregated together.
 #[tokio::test]
+#[ignore = "long"]
 async fn long_scans_of_changing_sites_match_the_reference() {
     let directory = tempfile::tempdir().unwrap();
     let root = directory.path().join("generated");
@@ -311,6 +312,7 @@ async fn top_k_per_zone_matches_the_reference() {
 
 /// Aggregates that are too numerous or too long for a scanning node still succeed, on the Leader.
 #[tokio::test]
+#[ignore = "long"]
 async fn oversized_aggregates_fall_back_to_sending_rows() {
     // Unoptimised, the long expression needs the stack of a node's plan threads, which is larger than a test's.
     let plan_threads = BackgroundRuntime::for_plans(1).expect("threads can be started");
@@ -376,6 +378,7 @@ async fn result_is_bit_identical_for_any_number_of_nodes() {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn pre_aggregates_by_parameter_need_only_one_scan() {
     let cluster = Cluster::start(Setup::default()).await;
     let query = async |aggregates: &str, condition: &str| {
@@ -567,6 +570,7 @@ async fn window_preserves_sharing_of_long_strings() {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn series_windows_match_sorted_windows() {
     let node = SingleNodeFixture::new(31);
     let rows = "(SELECT o.* EXCLUDE (site_name), c.site_name FROM observations o LEFT JOIN observations c \

@@ -52,6 +52,7 @@ async fn run_and_describe(cluster: &Cluster, parameters: &str) -> (usize, QueryD
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn every_node_reports_queries_and_failures_as_the_leader_sees_them() {
     let mut cluster = Cluster::start(Setup::default()).await;
     let address = cluster.node("F").address().to_owned();

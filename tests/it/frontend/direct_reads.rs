@@ -33,6 +33,7 @@ async fn read(endpoints: &[FlightEndpoint], location: usize) -> Vec<String> {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn every_replica_serves_its_tickets_without_the_leader() {
     let mut cluster = Cluster::start(Setup { replicas: json!(2), ..Setup::default() }).await;
     // B forwards to the Leader.
@@ -112,6 +113,7 @@ async fn limits_concurrent_reads_and_frees_the_slots_of_abandoned_ones() {
 
 /// The tail exists only on the Leader, which stores no partitions here.
 #[tokio::test]
+#[ignore = "long"]
 async fn mesh_and_direct_reads_include_the_tail() {
     let cluster =
         Cluster::start_with_overrides(Setup::default(), |config| config["strategies"]["exchange"] = json!("mesh"))

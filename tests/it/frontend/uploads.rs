@@ -278,6 +278,7 @@ async fn finish_post((mut stream, body): (TcpStream, &str)) -> [u64; 4] {
 
 /// The uploads infer different columns, so all but the first to commit must be converted again.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn concurrent_first_uploads_succeed_up_to_the_limit() {
     let fixture = Fixture::start().await;
     overlay_host::os::raise_descriptor_limit();
@@ -384,6 +385,7 @@ async fn flight_ingest_follows_the_table_options() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn flight_ingest_needs_the_key_and_a_complete_valid_stream() {
     let fixture = Fixture::start().await;
     let create = command("t", Create, Append);

@@ -168,6 +168,7 @@ async fn leave_does_not_count_replicas_on_an_unreachable_member() {
 
 /// Simulates a network partition by running only one side at a time.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn ids_assigned_on_two_sides_of_a_split_stay_unique() {
     let setup = Setup { topology: TestTopology::Pair, days: 2, sites: 4, ..Setup::default() };
     let mut cluster = Cluster::start_with_overrides(setup, |config| config["write_mode"] = json!("available")).await;

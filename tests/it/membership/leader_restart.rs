@@ -92,6 +92,7 @@ async fn leader_restart_moves_no_partitions() {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn leader_restart_moves_no_partitions_with_two_replicas() {
     restart_under_load(Setup { topology: TestTopology::FiveNodes, replicas: json!(2), ..Setup::default() }).await;
 }

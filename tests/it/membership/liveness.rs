@@ -57,6 +57,7 @@ async fn busy_node_stays_alive_and_keeps_its_partitions() {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn idle_cluster_sends_no_announcements() {
     let cluster = Cluster::start(Setup::default()).await;
     let announcement_count =

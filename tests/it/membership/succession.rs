@@ -88,6 +88,7 @@ async fn successor_takes_over_without_moving_partitions() {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn two_replicas_survive_loss_of_leader_and_worker() {
     let mut cluster = Cluster::start(Setup { replicas: json!(2), ..Setup::default() }).await;
     let failover_client = client(&cluster, "ABECDF");
@@ -175,6 +176,7 @@ async fn successor_resumes_result() {
 
 /// The connection to a frozen Leader stays open, and would time out only after 15 s.
 #[tokio::test]
+#[ignore = "long"]
 async fn client_abandons_silent_leader_once_replaced() {
     let cluster = Cluster::start(Setup::default()).await;
     let failover_client = client(&cluster, "ABECDF");

@@ -65,6 +65,7 @@ async fn every_node_is_visited_over_the_path_of_a_query() {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn an_adopted_link_is_marked() {
     let mut cluster = Cluster::start(Setup::default()).await;
     cluster.kill("B");

@@ -87,6 +87,7 @@ fn hosts_with_and_without_cache_return_same_rows() {
 }
 
 #[test]
+#[ignore = "long"]
 fn cache_alone_suffices_and_no_data_is_rejected() {
     let sandbox = new_sandbox();
     let expected = csv_text::select(&sandbox.dataset_dir(), |_| true);
@@ -104,6 +105,7 @@ fn cache_alone_suffices_and_no_data_is_rejected() {
 }
 
 #[test]
+#[ignore = "long"]
 fn team_without_cache_parses_csv_files() {
     let sandbox = new_sandbox();
     fs::remove_dir_all(sandbox.path("cache")).unwrap();

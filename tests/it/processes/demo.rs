@@ -280,6 +280,7 @@ fn nodes_of_killed_demo_exit_on_their_own() {
 }
 
 #[test]
+#[ignore = "long"]
 fn demo_reports_dead_node_and_cleans_up() {
     let dirs = DemoDirs::new();
     let demo = dirs.start(&[]);

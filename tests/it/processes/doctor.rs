@@ -25,6 +25,7 @@ fn check_doctor(sandbox: &TestSandbox, code: i32, findings: &[(&str, &str)]) -> 
 
 /// The sandbox's cache directory is named `cache`, so the report calls it "cache cache".
 #[test]
+#[ignore = "long"]
 fn healthy_cluster_has_no_findings() {
     let sandbox = TestSandbox::with_data("one_host.json");
     let stopped_report = check_doctor(

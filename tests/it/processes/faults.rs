@@ -148,6 +148,7 @@ fn interrupted_result_does_not_appear_complete() {
 
 #[test]
 #[cfg_attr(windows, ignore = "sends SIGINT")]
+#[cfg_attr(not(windows), ignore = "long")]
 fn an_interrupt_cancels_on_the_servers() {
     let sandbox = TestSandbox::with_data("one_host.json");
     let _up = sandbox.up(&[]);

@@ -132,6 +132,7 @@ fn data_in_the_working_directory_does_not_move_existing_state() {
 }
 
 #[test]
+#[ignore = "long"]
 fn up_fails_when_running_nodes_have_another_configuration() {
     let sandbox = TestSandbox::with_data("one_host.json");
     sandbox.run_expecting(&["up", "--detach"], 0, &[]);

@@ -31,6 +31,7 @@ fn history(sandbox: &TestSandbox) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "long"]
 fn mistakes_are_undone_restored_and_erased() {
     const ROWS: &str = "SELECT sensor || pm FROM t ORDER BY 1";
     let sandbox = TestSandbox::with_config("embedded.json", |config| {

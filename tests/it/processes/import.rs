@@ -37,6 +37,7 @@ pub fn rows(sandbox: &TestSandbox, sql: &str) -> String {
 }
 
 #[test]
+#[ignore = "long"]
 fn file_is_queryable_in_an_empty_directory() {
     let sandbox = TestSandbox::new("embedded.json");
     fs::remove_file(sandbox.path("overlay.json")).unwrap();

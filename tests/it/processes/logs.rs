@@ -11,6 +11,7 @@ use crate::support::client::{collect_result, sql};
 use crate::support::program::{Signal, TestSandbox, eventually};
 
 #[test]
+#[ignore = "long"]
 fn shows_and_follows_log_tail() {
     let sandbox = TestSandbox::with_data("five_process.json");
     let up = sandbox.up(&[]);

@@ -297,6 +297,7 @@ fn verbose_footer_lists_chunk_sizes() {
 }
 
 #[test]
+#[ignore = "long"]
 fn empty_result_explains_unmatched_condition() {
     let sandbox = TestSandbox::with_data("embedded.json");
     let _up = sandbox.up(&[]);

@@ -220,6 +220,7 @@ fn leave_does_not_discard_a_write_that_one_of_two_members_acknowledged() {
 }
 
 #[test]
+#[ignore = "long"]
 fn removing_a_member_never_destroys_a_last_replica() {
     let first = Host::new();
     let second = Host::new();

@@ -208,6 +208,7 @@ async fn detects_corruption_on_worker() {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn detects_corruption_on_leader() {
     check_all_corruptions(TestTopology::Embedded, "A").await;
 }

@@ -355,6 +355,7 @@ fn thread_cpu_time() -> Duration {
 /// A node with a full queue rejects 2,000 queries. Each rejection takes at most 1 ms of CPU time in the client and the
 /// node together, and no resources are retained.
 #[tokio::test(flavor = "current_thread")]
+#[ignore = "long"]
 async fn rejection_is_cheap_and_retains_nothing() {
     const REJECTIONS: u32 = 2_000;
     let limits = json!({ "threads": 1, "concurrent_max": 1, "team_concurrent_max": 1, "queue_capacity": 2 });

@@ -103,6 +103,7 @@ async fn results_are_cached_per_time_zone() {
 
 #[tokio::test]
 #[cfg_attr(windows, ignore = "needs the host cache")]
+#[cfg_attr(not(windows), ignore = "long")]
 async fn volatile_and_partial_results_are_not_cached() {
     let mut cluster = start_with_host_cache().await;
     for statement in [
@@ -127,6 +128,7 @@ async fn volatile_and_partial_results_are_not_cached() {
 
 #[tokio::test]
 #[cfg_attr(windows, ignore = "needs the host cache")]
+#[cfg_attr(not(windows), ignore = "long")]
 async fn concurrent_identical_queries_execute_once() {
     let cluster = start_with_host_cache().await;
     let query = OracleQuery { min: Some(10.0), ..OracleQuery::default() };
@@ -165,6 +167,7 @@ async fn different_statement_reuses_cached_scan() {
 
 #[tokio::test]
 #[cfg_attr(windows, ignore = "needs the host cache")]
+#[cfg_attr(not(windows), ignore = "long")]
 async fn cached_result_of_a_minority_is_marked_as_stale() {
     let mut cluster = start_with_host_cache().await;
     let cache = host_cache::open(&parse_config(&cluster.config_json)).expect("the host cache is enabled");

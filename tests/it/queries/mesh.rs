@@ -299,6 +299,7 @@ async fn a_worker_limits_its_sessions_and_applies_the_allow_list() {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn a_plan_with_too_many_streams_uses_the_tree() {
     let setup = Setup { topology: TestTopology::Pair, limits: json!({ "threads": 8 }), ..Setup::default() };
     let cluster = start("mesh", setup).await;

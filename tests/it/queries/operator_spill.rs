@@ -106,6 +106,7 @@ async fn many_groups_of_a_large_table_spill() {
 
 /// The sort writes more files than the whole limit could buffer.
 #[tokio::test]
+#[ignore = "long"]
 async fn merge_leaves_memory_for_the_window_that_reads_it() {
     let cluster = start(TestTopology::Embedded, json!({ "memory_bytes_max": "1200KiB", "threads": 2 })).await;
     assert_eq!(cluster.query(sql(STATEMENTS[4])).await.unwrap().rows.len(), 1);
@@ -113,6 +114,7 @@ async fn merge_leaves_memory_for_the_window_that_reads_it() {
 
 /// Few batches have a bitmap of nulls, so together they need less memory than their concatenation.
 #[tokio::test]
+#[ignore = "long"]
 async fn sorts_a_column_with_few_nulls() {
     let cluster = start(TestTopology::Embedded, json!({ "memory_bytes_max": MEMORY })).await;
     let statement = "SELECT nullif(n % 5000, 0) FROM generate_series(1, 4) AS s(m), generate_series(1, 100000) AS t(n) \

@@ -46,6 +46,7 @@ const TRIPLED_TABLE_SQL: &str =
 const TIMEOUT: Duration = Duration::from_secs(90);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn stalled_results_do_not_block_other_streams() {
     tokio::time::timeout(TIMEOUT, check_stalled_results()).await.expect("the test does not hang");
 }

@@ -69,6 +69,7 @@ async fn wait_until_empty(cluster: &Cluster) {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn spilled_result_is_byte_identical() {
     let limited = start_embedded(json!({})).await;
     let unlimited = start_embedded(json!({ "result_bytes_max": "64MiB" })).await;

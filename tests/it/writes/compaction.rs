@@ -267,6 +267,7 @@ fn sides_merge_after_both_have_changed_a_compacted_ancestor() {
 }
 
 #[test]
+#[ignore = "long"]
 fn different_corrections_of_a_compacted_row_are_a_conflict() {
     let mut cluster = ScriptedCluster::start(&["a", "b"], "available");
     let mut model = Model::create(&mut cluster, true);
@@ -300,6 +301,7 @@ fn compaction_continues_after_the_leader_fails_in_the_middle() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_write_during_a_job_is_kept() {
     let mut cluster = ScriptedCluster::start_with(&["a", "b"], "majority", |config| {
         // The Leader must fetch each input, which takes simulated time.
@@ -333,6 +335,7 @@ fn compaction_waits_for_disk_space() {
 }
 
 #[test]
+#[ignore = "long"]
 fn teams_keep_their_days_and_a_missing_partition_names_its_first_and_last() {
     let mut cluster = ScriptedCluster::start_with(&["a", "b", "c"], "majority", |config| {
         config["teams"] =

@@ -12,6 +12,7 @@ use crate::support::client::{collect_result, sql};
 const FAILOVER_TIME_MAX: Duration = Duration::from_secs(6);
 
 #[test]
+#[ignore = "long"]
 fn writes_resume_within_six_seconds() {
     const HOSTS: [&str; 5] = ["a", "b", "c", "d", "e"];
     // The seed, the number of members, and whether the Leader's messages are held as in a pause, instead of lost.

@@ -344,6 +344,7 @@ fn reported_gaps(cluster: &mut LiveCluster) -> (u64, usize) {
 }
 
 #[test]
+#[ignore = "long"]
 fn longer_copy_is_added_when_its_node_returns() {
     // A copy that is replaced by an earlier one as a whole looks intact.
     for is_detectable in [true, false] {

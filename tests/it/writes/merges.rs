@@ -38,6 +38,7 @@ fn updates_of_different_keys_merge_after_many_writes_and_restarts() {
 }
 
 #[test]
+#[ignore = "long"]
 fn sides_that_split_again_merge_against_their_own_ancestor() {
     let mut cluster = ScriptedCluster::start(&["a", "b", "c"], "available");
     cluster.write("a", &rows("a1 b1 c1"));
@@ -53,6 +54,7 @@ fn sides_that_split_again_merge_against_their_own_ancestor() {
 }
 
 #[test]
+#[ignore = "long"]
 fn keep_decides_only_keys_that_both_sides_changed() {
     for (keep, expected) in [("A", "a2 b3 c2 d4 h2"), ("B", "a2 b3 c3 d4 g3 h3")] {
         let mut cluster = ScriptedCluster::start(&["a", "b"], "available");

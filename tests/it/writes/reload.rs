@@ -205,6 +205,7 @@ async fn node_without_cache_ignores_changed_files_until_cache_is_committed() {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn node_with_different_files_is_reported_as_conflict() {
     let setup = Setup { topology: TestTopology::FiveNodes, edit_dataset: write_first_version, ..Setup::default() };
     let mut cluster = Cluster::prepare(&setup);

@@ -123,6 +123,7 @@ async fn repairs_partitions_of_permanently_lost_node() {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn cluster_restarts_from_replicas_without_dataset() {
     let mut cluster = start_cluster(json!({ "threads": 1 })).await;
     wait_until_replicated(&cluster, "BCDEF").await;

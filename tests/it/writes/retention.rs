@@ -17,6 +17,7 @@ fn settled(cluster: &mut ScriptedCluster) -> (String, u32) {
 }
 
 #[test]
+#[ignore = "long"]
 fn the_clock_of_the_leader_does_not_decide() {
     let mut cluster = ScriptedCluster::start(&["a", "b", "c"], "majority");
     cluster.write("a", &[(160, 'a', 1), (0, 'b', 1)]);
