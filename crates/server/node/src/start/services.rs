@@ -17,7 +17,7 @@ use super::tables::Tables;
 use crate::air::service::alerts::Alerts;
 use crate::air::service::devices::DeviceManager;
 use crate::air::service::feed_writer::FeedWriter;
-use crate::air::service::manager::AirManager;
+use crate::air::service::objects::AirManager;
 use crate::air::service::operations::NetworkApi;
 use crate::air::service::public::PublicCache;
 use crate::air::write::devices::DeviceWriter;

@@ -1,6 +1,6 @@
 //! Serves the requests of the application, and runs its tasks on the Leader.
 //!
-//! - `manager` changes alerts and public pages, and `networks` the tables and rules of networks.
+//! - `objects` changes alerts and public pages, and `networks` the tables and rules of networks.
 //! - `alerts` evaluates alerts, and `webhook` composes their messages.
 //! - `public` computes and caches the data of public pages, on every node.
 //! - `devices` adds, lists and removes devices, and `device_settings` finds their addresses.
@@ -17,8 +17,8 @@ pub(crate) mod devices;
 pub(crate) mod feed_writer;
 pub mod feeds;
 mod instruments;
-pub(crate) mod manager;
 mod networks;
+pub(crate) mod objects;
 pub(crate) mod operations;
 pub(crate) mod public;
 pub(crate) mod subscriptions;

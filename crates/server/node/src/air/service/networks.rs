@@ -18,7 +18,7 @@ use overlay_transport::services::TableEdit;
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::manager::AirManager;
+use super::objects::AirManager;
 use crate::air::write::networks::Addition;
 use crate::services::objects::checks::{check_length, invalid, require};
 use crate::write::entry::importer::leader_client;

@@ -35,7 +35,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use super::manager::{INTERVAL_S_DEFAULT, STALE_AFTER_S_DEFAULT};
+use super::objects::{INTERVAL_S_DEFAULT, STALE_AFTER_S_DEFAULT};
 use crate::write::entry::importer::leader_client;
 use crate::write::writer::TableWriter;
 

@@ -32,7 +32,7 @@ use overlay_transport::principal::Principal;
 
 use self::checks::require;
 use self::jobs::Jobs;
-use crate::air::service::manager::AirManager;
+use crate::air::service::objects::AirManager;
 use crate::members::people::{People, check_invitation};
 use crate::write::entry::importer::leader_client;
 use crate::write::fence::Fence;
