@@ -13,7 +13,7 @@ use arrow::array::{
     Array, ArrayRef, AsArray, DictionaryArray, Int32Array, RecordBatch, StringArray, UInt32Array, new_empty_array,
     new_null_array,
 };
-use arrow::compute::{SortOptions, concat, take, take_record_batch};
+use arrow::compute::{CastOptions, SortOptions, cast_with_options, concat, take, take_record_batch};
 use arrow::datatypes::{DataType, Int32Type};
 use arrow::error::ArrowError;
 use arrow::row::{RowConverter, SortField};
@@ -116,6 +116,23 @@ pub fn concat_rows(schema: &TableSchema, batches: &[RecordBatch]) -> Result<Reco
         concat_columns(&column.data_type, &Vec::from_iter(batches.iter().map(part)))
     });
     RecordBatch::try_new(Arc::clone(schema.arrow()), columns.collect::<Result<_, _>>()?)
+}
+
+/// Gives rows the columns of `schema` that have the same names. Other columns are dropped, and missing ones are null.
+///
+/// # Errors
+/// Fails if a value does not fit the type of its column.
+pub fn match_by_name(schema: &TableSchema, rows: &RecordBatch) -> Result<RecordBatch, ArrowError> {
+    // Otherwise such a value would become null.
+    let options = CastOptions { safe: false, ..CastOptions::default() };
+    let mut columns = Vec::new();
+    for field in schema.arrow().fields() {
+        columns.push(match rows.column_by_name(field.name()) {
+            Some(values) => cast_with_options(values, field.data_type(), &options)?,
+            None => new_null_array(field.data_type(), rows.num_rows()),
+        });
+    }
+    RecordBatch::try_new(Arc::clone(schema.arrow()), columns)
 }
 
 /// Concatenates parts of a column.

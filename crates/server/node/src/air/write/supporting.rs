@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use arrow::array::{BooleanArray, RecordBatch, new_null_array};
-use arrow::compute::{cast, filter_record_batch};
+use arrow::array::{BooleanArray, RecordBatch};
+use arrow::compute::filter_record_batch;
 use arrow::error::ArrowError;
 use arrow::row::{RowConverter, SortField};
 use overlay_cluster::tables::{PartitionWrite, TablePartition, TableVersion};
@@ -12,7 +12,7 @@ use overlay_core::TableSchema;
 use overlay_core::api::failure::Failure;
 use overlay_core::supporting::SupportingKind;
 use overlay_core::table::{ColumnDef, ColumnRole, SchemaError, TableDefinition};
-use overlay_storage::rows::concat_rows;
+use overlay_storage::rows::{concat_rows, match_by_name};
 
 use crate::write::workspace::Workspace;
 use crate::write::writer::{JobSize, TableWriter};
@@ -101,22 +101,11 @@ fn common_schema(kind: SupportingKind, batches: &[RecordBatch]) -> Result<TableS
 
 /// Returns the first `kept` rows of `batches`, and the others that differ from all earlier rows.
 fn union(schema: &TableSchema, batches: &[RecordBatch], kept: usize) -> Result<RecordBatch, ArrowError> {
-    let converted = batches.iter().map(|batch| convert(schema, batch)).collect::<Result<Vec<_>, _>>()?;
+    let converted = batches.iter().map(|batch| match_by_name(schema, batch)).collect::<Result<Vec<_>, _>>()?;
     let all = concat_rows(schema, &converted)?;
     let fields = schema.columns.iter().map(|column| SortField::new(column.data_type.clone())).collect();
     let rows = RowConverter::new(fields)?.convert_columns(all.columns())?;
     let mut seen = BTreeSet::new();
     let is_kept = rows.iter().enumerate().map(|(index, row)| seen.insert(row) || index < kept);
     filter_record_batch(&all, &BooleanArray::from(Vec::from_iter(is_kept)))
-}
-
-fn convert(schema: &TableSchema, rows: &RecordBatch) -> Result<RecordBatch, ArrowError> {
-    let mut columns = Vec::new();
-    for column in &schema.columns {
-        columns.push(match rows.column_by_name(&column.name) {
-            Some(values) => cast(values, &column.data_type)?,
-            None => new_null_array(&column.data_type, rows.num_rows()),
-        });
-    }
-    RecordBatch::try_new(Arc::clone(schema.arrow()), columns)
 }

@@ -4,16 +4,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use arrow::array::{BooleanArray, RecordBatch, new_null_array};
-use arrow::compute::{CastOptions, cast_with_options, filter_record_batch};
-use arrow::error::ArrowError;
+use arrow::array::{BooleanArray, RecordBatch};
+use arrow::compute::filter_record_batch;
 use overlay_cluster::tables::{ClosedLog, TableVersion};
-use overlay_core::TableSchema;
 use overlay_core::api::failure::Failure;
 use overlay_storage::batch_stats;
 use overlay_storage::log::Changes;
 use overlay_storage::points::apply_delayed;
-use overlay_storage::rows::{concat_rows, sort_rows, time_ranges};
+use overlay_storage::rows::{concat_rows, match_by_name, sort_rows, time_ranges};
 
 use super::deferral;
 use super::key_index::keys;
@@ -30,7 +28,8 @@ pub async fn upsert_into_stored(
     let ClosedLog { is_gap, deferred_s, .. } = *closed;
     let prepare = move || {
         let select = |rows: RecordBatch| {
-            let rows = with_schema(&schema, &rows)?;
+            // Columns may have been added, widened or dropped since the rows were logged.
+            let rows = match_by_name(&schema, &rows)?;
             let Some(times) = deferred_s else { return Ok(rows) };
             deferral::split(&schema, &rows, times).map(|(deferred, _)| deferred)
         };
@@ -70,18 +69,4 @@ pub async fn upsert_into_stored(
     let schema = version.schema.clone();
     let merge = move || Ok(time_ranges(&schema, &apply_delayed(&schema, &batches, &changes)?)?);
     writer.run_job(None, JobSize::Large, merge).await
-}
-
-/// Gives rows the table's current columns, which may have been added, widened or dropped since they were logged.
-fn with_schema(schema: &TableSchema, rows: &RecordBatch) -> Result<RecordBatch, ArrowError> {
-    // Otherwise a value that does not fit would become null.
-    let options = CastOptions { safe: false, ..CastOptions::default() };
-    let mut columns = Vec::new();
-    for field in schema.arrow().fields() {
-        columns.push(match rows.column_by_name(field.name()) {
-            Some(values) => cast_with_options(values, field.data_type(), &options)?,
-            None => new_null_array(field.data_type(), rows.num_rows()),
-        });
-    }
-    RecordBatch::try_new(Arc::clone(schema.arrow()), columns)
 }
