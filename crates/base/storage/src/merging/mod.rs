@@ -3,6 +3,10 @@
 //! Columns are matched by name, and the time column by its role. The earlier columns keep their order, roles and key,
 //! and their types as far as those can hold the later values. No value changes, and no two rows become one. Rows from
 //! line protocol get the columns and the tag for their database that the earlier table would have given them.
+//!
+//! [`sides`] applies the same rules to the sides of a network split.
+
+pub mod sides;
 
 use std::sync::Arc;
 
@@ -103,6 +107,9 @@ impl Merge {
 
     /// Checks a later partition, and widens the types that cannot hold its values.
     pub fn admit(mut self, partition: &PartitionReplica) -> Result<Result<Merge, String>, Error> {
+        if !self.schema.has_unique_key {
+            return Ok(Err("the backup's table has no unique key by which to match rows".to_owned()));
+        }
         let rows = self.later_rows(partition)?;
         let checked = self.widen_for(&rows).and_then(|()| self.convert_rows(&rows));
         Ok(checked.map(|_| self))
@@ -114,7 +121,7 @@ impl Merge {
             Ok(ranges) => ranges,
             Err(reason) => return Ok(Err(reason)),
         };
-        let replicas = ranges.iter().map(|rows| PartitionReplica::from_rows(&self.schema, rows, 0));
+        let replicas = ranges.iter().map(|rows| PartitionReplica::from_rows(&self.schema, rows, partition.id().digest));
         replicas.collect::<Result<_, _>>().map(Ok)
     }
 
@@ -149,12 +156,7 @@ impl Merge {
         let mut definition = TableDefinition::clone(&self.schema);
         for (column, source) in definition.columns.iter_mut().zip(&self.sources) {
             let Some(values) = source.map(|source| rows.column(source)) else { continue };
-            let wider = match (&column.data_type, values.data_type()) {
-                (DataType::Timestamp(_, zone), DataType::Timestamp(unit, _)) => {
-                    DataType::Timestamp(*unit, zone.clone())
-                }
-                (_, later) => later.clone(),
-            };
+            let wider = in_zone_of(&column.data_type, values.data_type());
             if is_widening(&column.data_type, &wider) && cast_exactly(values, &column.data_type, false).is_none() {
                 column.data_type = wider;
             }
@@ -166,9 +168,6 @@ impl Merge {
     /// Returns the sorted rows of each time range.
     fn convert_rows(&self, rows: &RecordBatch) -> Result<Vec<RecordBatch>, String> {
         let schema = &self.schema;
-        if !schema.has_unique_key {
-            return Err("the backup's table has no unique key by which to match rows".to_owned());
-        }
         let describe = |error: ArrowError| format!("its rows do not fit the backup's columns: {error}");
         let mut columns = Vec::new();
         for (ColumnDef { name, data_type, .. }, source) in schema.columns.iter().zip(&self.sources) {
@@ -211,6 +210,14 @@ impl Merge {
         let databases = tags.as_string::<i32>().iter().map(|tag| tag.unwrap_or(later_database));
         let merged: StringArray = databases.map(|name| (Some(name) != own).then_some(name)).collect();
         Ok(merged)
+    }
+}
+
+/// Returns the type `later`. If both are timestamps, it has the zone of `earlier`.
+fn in_zone_of(earlier: &DataType, later: &DataType) -> DataType {
+    match (earlier, later) {
+        (DataType::Timestamp(_, zone), DataType::Timestamp(unit, _)) => DataType::Timestamp(*unit, zone.clone()),
+        _ => later.clone(),
     }
 }
 
