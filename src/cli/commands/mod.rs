@@ -517,23 +517,20 @@ pub enum TableCommand {
         #[arg(required = true, value_name = "TAG")]
         tags: Vec<String>,
     },
-    /// List tables that were changed on both sides of a network split
+    /// List the sides of a network split that were not merged
     Conflicts {
         /// Output format
         #[arg(long, value_enum)]
         format: Option<ListFormat>,
     },
-    /// Resolve a conflict by merging the rows of all sides
+    /// Merge the sides of a network split without waiting for unreachable nodes
     Resolve {
         name: String,
-        /// The side whose values win where several sides changed a row, as `conflicts` shows it after the @
+        /// The side that wins where they contradict each other, as `conflicts` shows it after the @
         #[arg(long, value_name = "NODE")]
         keep: Option<String>,
-        /// Keep only that side, and discard the rows of the others
-        #[arg(long, requires = "keep")]
-        replace: bool,
         /// Give up the rows of logs that have no intact copy, so that the table's results are complete again
-        #[arg(long, conflicts_with = "replace")]
+        #[arg(long)]
         abandon_log: bool,
     },
 }

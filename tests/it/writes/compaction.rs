@@ -268,18 +268,15 @@ fn sides_merge_after_both_have_changed_a_compacted_ancestor() {
 
 #[test]
 #[ignore = "long"]
-fn different_corrections_of_a_compacted_row_are_a_conflict() {
+fn later_correction_of_a_compacted_row_wins() {
     let mut cluster = ScriptedCluster::start(&["a", "b"], "available");
     let mut model = Model::create(&mut cluster, true);
     cluster.set_isolated("a", true);
     model.write(&mut cluster, "a", &[row(70, 'a', 2)]);
     cluster.advance(COMPACTION_S);
     assert_eq!(debt(&mut cluster, "a"), 0);
-    cluster.write("b", &[row(70, 'a', 3)]);
+    model.write(&mut cluster, "b", &[row(70, 'a', 3)]);
     cluster.set_isolated("a", false);
-    let resolve = |keep: Option<&str>| TableEdit::Resolve { keep: keep.map(str::to_owned), replace: false };
-    assert_eq!(cluster.edit("a", resolve(None)).unwrap_err().reason_code(), "TABLE_CONFLICT");
-    cluster.edit("a", resolve(Some("A"))).unwrap();
     model.check(&mut cluster, "t");
 }
 

@@ -297,9 +297,9 @@ async fn resumed_upload_skips_data_already_sent() {
 }
 
 /// During a network split, each side has its own Leader and adds partitions to the same table. Nothing is lost, and
-/// only a row that differs needs an operator.
+/// the later side wins in a row that differs.
 #[tokio::test(flavor = "multi_thread")]
-async fn conflicting_writes_across_split_are_kept_until_resolved() {
+async fn writes_on_both_sides_of_a_split_are_merged() {
     let setup = Setup { adopt_links: false, ..Setup::default() };
     let mut cluster = Cluster::start_with_overrides(setup, |config| config["write_mode"] = "available".into()).await;
     let west = generate_dataset(cluster.dir(), "west", "20200812", 3, 10);
@@ -338,27 +338,7 @@ async fn conflicting_writes_across_split_are_kept_until_resolved() {
     wait_until_led_by(&cluster, "A", "ABCDEF").await;
     cluster.wait_until_complete().await;
     let cluster_client = cluster.client();
-    wait_until("only smoke has two sides", async || {
-        let entries = cluster_client.list_for_write().await.map_err(|failure| failure.to_string())?;
-        let names: Vec<_> = entries.iter().map(|(name, _)| name).filter(|name| *name != "observations").collect();
-        if names == ["fire", "smoke", "smoke"] { Ok(()) } else { Err(format!("{names:?}")) }
-    })
-    .await;
-    let rejected =
-        add(&cluster_client, &west, table_write("smoke", &[])).await.expect_err("the conflict is unresolved");
-    assert_eq!(rejected.reason_code(), "TABLE_CONFLICT");
-    assert_eq!(cluster_client.metrics(Duration::from_secs(5)).await.unwrap().tables_in_conflict, 1);
-    check_rows(&cluster_client, "smoke@C", &[&ours.oracle], "one side").await;
-    check_rows(&cluster_client, "smoke@E", &[&theirs.oracle], "the other").await;
-    let failure =
-        collect_result(&cluster_client, sql("SELECT count(*) FROM smoke")).await.err().expect("the name is ambiguous");
-    assert!(failure.message.contains("smoke@"), "{failure:?}");
     check_rows(&cluster_client, "fire", &[&west.oracle, &east.oracle], "both").await;
-
-    let resolve = |keep: Option<&str>| TableEdit::Resolve { keep: keep.map(str::to_owned), replace: false };
-    let rejected = edit(&cluster_client, "smoke", resolve(None)).await.expect_err("one row differs");
-    assert_eq!((rejected.reason_code(), rejected.dates.as_slice()), ("TABLE_CONFLICT", &["2020-08-12".to_owned()][..]));
-    edit(&cluster_client, "smoke", resolve(Some("E"))).await.expect("keeping E's side resolves the conflict");
     let merged = collect_result(&cluster_client, sql("SELECT count(*), min(latitude) FROM smoke"))
         .await
         .expect("the query succeeds");

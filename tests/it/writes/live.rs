@@ -13,6 +13,7 @@ use overlay_transport::services::TableEdit;
 use serde_json::json;
 
 use super::live_cluster::{LiveCluster, START_S, post};
+use super::merges::merge_problems;
 use crate::support::client::{collect_result, sql};
 
 const ROWS: &str = "SELECT s, v FROM t";
@@ -426,23 +427,53 @@ fn minority_and_too_few_replicas_reject_writes() {
 }
 
 #[test]
-fn logs_of_both_sides_merge_unless_they_differ_in_one_row() {
-    for value_of_b in [2, 3] {
-        let mut cluster = LiveCluster::start(&["a", "b"], 0);
-        cluster.write("a", &[("t,s=x v=1i", 0)]);
-        cluster.set_isolated("a", true);
-        cluster.advance(15);
-        cluster.write("a", &[("t,s=a v=0i", 0), ("t,s=y v=2i", 0)]);
-        cluster.write("b", &[("t,s=b v=0i", 0), (&format!("t,s=y v={value_of_b}i"), 0)]);
-        cluster.set_isolated("a", false);
-        cluster.advance(15);
-        if value_of_b == 3 {
-            assert_eq!(cluster.post("a", &[("t,s=z v=0i", 0)]).0, 503);
-            assert_eq!(cluster.query("a", "SELECT s, v FROM \"t@B\"").unwrap(), "b|0 x|1 y|3");
-            edit(&mut cluster, "a", TableEdit::Resolve { keep: Some("B".into()), replace: false }).unwrap();
-        }
-        assert_eq!(cluster.query("a", ROWS).unwrap(), format!("a|0 b|0 x|1 y|{value_of_b}"));
+fn logs_of_both_sides_merge_with_different_columns_and_values() {
+    let mut cluster = LiveCluster::start(&["a", "b"], 0);
+    cluster.write("a", &[("t,s=x v=1i", 0)]);
+    cluster.set_isolated("a", true);
+    cluster.advance(15);
+    cluster.write("a", &[("t,s=a,room=r v=0i,kind=1i", 0), ("t,s=y v=2i,own=5i", 0)]);
+    cluster.write("b", &[("t,s=b v=0i,rh=4.5,kind=\"k\"", 0), ("t,s=y v=3i", 0)]);
+    cluster.set_isolated("a", false);
+    cluster.advance(15);
+    cluster.write("a", &[("t,s=z v=0i", 0)]);
+    assert_eq!(cluster.query("a", ROWS).unwrap(), "a|0 b|0 x|1 y|3 z|0");
+    let columns = "SELECT s, room, own, rh, kind, kind_2 FROM t WHERE s IN ('a', 'b', 'y')";
+    let expected = "a|r|null|null|null|1 b|null|null|4.5|k|null y|null|5|null|null|null";
+    assert_eq!(cluster.query("a", columns).unwrap(), expected);
+}
+
+#[test]
+fn statement_on_logged_rows_survives_the_writes_of_the_other_side() {
+    let mut cluster = LiveCluster::start(&["a", "b"], 0);
+    cluster.write("a", &[("t,s=x v=1i", 0), ("t,s=y v=2i", 0)]);
+    cluster.set_isolated("a", true);
+    cluster.advance(15);
+    for statement in ["DELETE FROM t WHERE s = 'x'", "UPDATE t SET v = 3"] {
+        cluster.call("a", async move |client| client.execute(sql(statement)).await.map(drop).unwrap());
     }
+    cluster.write("b", &[("t,s=z v=4i", 0)]);
+    cluster.set_isolated("a", false);
+    cluster.advance(15);
+    assert_eq!(cluster.query("a", ROWS).unwrap(), "y|3 z|4");
+}
+
+#[test]
+fn different_table_of_the_same_name_is_set_aside_and_readings_go_on() {
+    let mut cluster = LiveCluster::start(&["a", "b"], 0);
+    cluster.set_isolated("a", true);
+    cluster.advance(15);
+    cluster.write("a", &[("t,s=x v=1i", 0)]);
+    cluster.call("b", async |client| client.execute(sql("CREATE TABLE t AS SELECT 7 AS n")).await.map(drop).unwrap());
+    cluster.set_isolated("a", false);
+    cluster.advance(15);
+    cluster.write("b", &[("t,s=y v=2i", 0)]);
+    assert_eq!(cluster.query("a", ROWS).unwrap(), "x|1 y|2");
+    assert_eq!(cluster.query("a", "SELECT n FROM t_conflict").unwrap(), "7");
+    assert_eq!(cluster.call("a", merge_problems), ["t_conflict"]);
+    cluster.call("a", async |client| client.execute(sql("DROP TABLE t_conflict")).await.map(drop).unwrap());
+    cluster.advance(2);
+    assert!(cluster.call("a", merge_problems).is_empty());
 }
 
 /// B stores a record, but A never learns of that. B then recovers it, and acknowledges its repetition without a change.
@@ -492,7 +523,7 @@ fn flush_of_an_idle_side_does_not_conflict_with_a_statement() {
 }
 
 #[test]
-fn removal_on_one_side_conflicts_with_logged_rows_on_the_other() {
+fn logged_rows_on_one_side_beat_a_removal_on_the_other() {
     let mut cluster = LiveCluster::start_with(&["a", "b", "c"], 0, |config| config["write_mode"] = json!("available"));
     cluster.write("a", &[("t,s=x v=1i", 0)]);
     cluster.set_isolated("c", true);
@@ -501,7 +532,6 @@ fn removal_on_one_side_conflicts_with_logged_rows_on_the_other() {
     cluster.write("a", &[("t,s=y v=2i", 0)]);
     cluster.set_isolated("c", false);
     cluster.advance(15);
-    edit(&mut cluster, "a", TableEdit::Resolve { keep: Some("A".into()), replace: true }).unwrap();
     assert_eq!(cluster.query("a", ROWS).unwrap(), "x|1 y|2");
 }
 

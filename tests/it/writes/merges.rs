@@ -1,7 +1,9 @@
 //! Tests the three-way merge of tables that were written on several sides of a network split.
 
-use overlay_cluster::tables::IdempotencyKey;
-use overlay_transport::objects::{NewAlert, ObjectRequest};
+use overlay_client::Client;
+use overlay_cluster::tables::{ChangeId, IdempotencyKey};
+use overlay_core::api::problem::ProblemKind;
+use overlay_transport::objects::{NewAlert, NotificationRequest, ObjectRequest};
 use overlay_transport::services::{TableEdit, TableWrite};
 
 use super::scripted_cluster::{Row, ScriptedCluster};
@@ -11,8 +13,11 @@ fn rows(text: &str) -> Vec<Row> {
     text.split(' ').map(|row| (0, row.as_bytes()[0].into(), row[1..].parse().unwrap())).collect()
 }
 
-fn resolve(keep: Option<&str>, replace: bool) -> TableEdit {
-    TableEdit::Resolve { keep: keep.map(str::to_owned), replace }
+/// Returns the subjects of the problems that merges have caused.
+pub async fn merge_problems(client: Client) -> Vec<String> {
+    let objects = client.manage_objects(&ObjectRequest::Notifications(NotificationRequest::Show)).await.unwrap();
+    let problems = objects.notifications.unwrap().problems.into_iter();
+    problems.filter(|problem| problem.kind == ProblemKind::Merge).map(|problem| problem.subject).collect()
 }
 
 #[test]
@@ -54,21 +59,22 @@ fn sides_that_split_again_merge_against_their_own_ancestor() {
 }
 
 #[test]
-#[ignore = "long"]
-fn keep_decides_only_keys_that_both_sides_changed() {
-    for (keep, expected) in [("A", "a2 b3 c2 d4 h2"), ("B", "a2 b3 c3 d4 g3 h3")] {
-        let mut cluster = ScriptedCluster::start(&["a", "b"], "available");
-        cluster.write("a", &rows("a1 b1 c1 d1 e1 g1"));
-        cluster.set_isolated("a", true);
-        cluster.write_with("a", &rows("a2 b1 c2 d4 h2"), |request| request.replace = true).unwrap();
-        cluster.write("b", &rows("b3 c3 d4 g3 h3"));
-        cluster.set_isolated("a", false);
-        cluster.advance(80);
-        let failure = cluster.edit("a", resolve(None, false)).unwrap_err();
-        assert!(failure.reason_code() == "TABLE_CONFLICT" && failure.message.contains("3 rows"), "{failure}");
-        cluster.edit("a", resolve(Some(keep), false)).unwrap();
-        assert_eq!(cluster.rows("t"), expected);
-    }
+fn later_side_wins_an_edit_beats_a_removal_and_an_undo_brings_back_what_lost() {
+    let mut cluster = ScriptedCluster::start(&["a", "b"], "available");
+    cluster.write("a", &rows("a1 b1 c1 d1 e1 g1"));
+    cluster.set_isolated("a", true);
+    cluster.write_with("a", &rows("a2 b1 c2 d4 h2"), |request| request.replace = true).unwrap();
+    cluster.write("b", &rows("b3 c3 d4 g3 h3"));
+    cluster.set_isolated("a", false);
+    assert_eq!(cluster.rows("t"), "a2 b3 c3 d4 g3 h3");
+    assert_eq!(cluster.rows("t@1"), "a1 b1 c1 d1 e1 g1");
+    assert_eq!(cluster.rows("t@3"), "a2 b3 c2 d4 h2");
+    assert_eq!(cluster.call("a", merge_problems), ["t@4"]);
+    cluster.write("a", &rows("z1"));
+    cluster.edit("a", TableEdit::Undo(Some(4))).unwrap();
+    assert_eq!(cluster.rows("t"), "a2 b3 c2 d4 h2 z1");
+    cluster.advance(2);
+    assert!(cluster.call("a", merge_problems).is_empty());
 }
 
 #[test]
@@ -94,9 +100,12 @@ fn keys_end_with_the_rows_that_a_merge_discards() {
     cluster.edit("a", TableEdit::Remove).unwrap();
     upload(&mut cluster, "b", "d1");
     cluster.set_isolated("a", false);
-    cluster.edit("a", resolve(Some("A"), true)).unwrap();
     upload(&mut cluster, "a", "d1");
-    assert_eq!(cluster.rows("t"), "d1");
+    assert_eq!(cluster.rows("t"), "a1 a1 a1 b1 c1 d1");
+    assert_eq!(cluster.call("a", merge_problems).len(), 1);
+    cluster.set_clocks(&["a", "b"], 1);
+    cluster.advance(2);
+    assert!(cluster.call("a", merge_problems).is_empty(), "it is reported for an hour");
 }
 
 #[test]
@@ -128,7 +137,14 @@ fn alert_that_both_sides_have_changed_survives_the_split() {
     cluster.advance(1);
     put_alert(&mut cluster, "a", "SELECT 3 AS n WHERE false");
     cluster.set_isolated("a", false);
-    let objects = cluster.call("a", async |client| client.manage_objects(&ObjectRequest::List).await.unwrap());
-    let statements = Vec::from_iter(objects.alerts.iter().map(|alert| alert.rule.sql.as_str()));
-    assert_eq!(statements, ["SELECT 3 AS n WHERE false"]);
+    let statements = async |client: Client| {
+        let objects = client.manage_objects(&ObjectRequest::List).await.unwrap();
+        Vec::from_iter(objects.alerts.into_iter().map(|alert| alert.rule.sql))
+    };
+    assert_eq!(cluster.call("a", statements), ["SELECT 3 AS n WHERE false"]);
+    assert_eq!(cluster.call("a", merge_problems).len(), 1);
+    cluster.call("a", async |client| {
+        client.edit_table("overlay_alert_smoke", &TableEdit::Undo(None), ChangeId(1000)).await.unwrap()
+    });
+    assert_eq!(cluster.call("a", statements), ["SELECT 2 AS n WHERE false"]);
 }

@@ -6,7 +6,7 @@
 //! no conflict may occur.
 //!
 //! In the second, with `write_mode: available`, the network also splits, and sometimes the Leader on one side has been restored from a backup. The
-//! client appends rows with new keys through any node. After the conflicts are resolved, every acknowledged row must be
+//! client appends rows with new keys through any node. After the sides have merged, every acknowledged row must be
 //! present.
 //!
 //! In both scenarios, a seventh node joins and leaves. The tables hold observations, or rows of a random schema that
@@ -147,7 +147,7 @@ pub struct SimulationCounters {
     uncertain: u64,
     reads: u64,
     marked_stale: u64,
-    conflicts: u64,
+    pub overruling_merges: u64,
     wipes: u64,
     restores: u64,
     pub departures: u64,
@@ -441,31 +441,19 @@ impl WriteSimulation {
             let write = Write::Add { name: "fire", key, value, replace: false };
             let client = self.client(rng.usize(..3));
             attempted.insert(key);
-            match timeout(Duration::from_secs(8), write.send(&client, &self, ChangeId(rng.u64(1..)))).await {
-                Ok(Ok(_)) => drop(acknowledged.insert(key)),
-                Ok(Err(failure)) if failure.reason == Some(Reason::TableConflict) => drop(self.resolve(&mut rng).await),
-                _ => {}
+            if let Ok(Ok(_)) = timeout(Duration::from_secs(8), write.send(&client, &self, ChangeId(rng.u64(1..)))).await
+            {
+                acknowledged.insert(key);
             }
             sleep(Duration::from_millis(rng.u64(..1_000))).await;
         }
         self.totals.lock().acknowledged += acknowledged.len() as u64;
         sleep(Duration::from_secs(15)).await;
-        self.resolve(&mut rng).await?;
         let rows = self.rows_eventually("fire").await.unwrap_or_default();
         let stored_keys: BTreeSet<Key> = rows.iter().map(|(key, _)| *key).collect();
         assert_eq!(stored_keys.len(), rows.len(), "a row occurs twice: {rows:?}");
         assert!(acknowledged.is_subset(&stored_keys), "lost: {:?}", acknowledged.difference(&stored_keys));
         assert!(stored_keys.is_subset(&attempted), "{stored_keys:?}");
-        Ok(())
-    }
-
-    async fn resolve(&self, rng: &mut Rng) -> Result<(), Failure> {
-        let edit = TableEdit::Resolve { keep: None, replace: false };
-        match self.client(0).edit_table("fire", &edit, ChangeId(rng.u64(1..))).await {
-            Ok(_) => self.totals.lock().conflicts += 1,
-            Err(failure) if failure.reason == Some(Reason::InvalidTableRequest) => {}
-            Err(failure) => return Err(failure),
-        }
         Ok(())
     }
 
@@ -695,10 +683,9 @@ fn replicas_are_deleted_only_after_every_member_acknowledged_the_removal() {
     run_for(&mut sim, 90_000);
     world.set_split(&sim, &["a", "b", "c"], false);
     run_for(&mut sim, 12_000);
-    let resolver = world.clone();
-    sim.client("resolver", async move {
-        resolver.resolve(&mut Rng::with_seed(0)).await?;
-        assert_eq!(resolver.rows_eventually("fire").await, Some([((18, 0), 0), ((22, 0), 0)].into()));
+    let reader = world.clone();
+    sim.client("reader", async move {
+        assert_eq!(reader.rows_eventually("fire").await, Some([((18, 0), 0), ((22, 0), 0)].into()));
         Ok(())
     });
     sim.run().unwrap();

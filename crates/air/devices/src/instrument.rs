@@ -67,6 +67,13 @@ impl Instrument {
         self.unbound.contains(key) || self.bindings.contains_key(key)
     }
 
+    /// Returns whether an operator has assigned a key of this instrument that `other` does not bind in the same way.
+    pub fn has_assignment_unknown_to(&self, other: &Instrument) -> bool {
+        self.bindings
+            .iter()
+            .any(|(key, binding)| binding.assigned.is_some() && other.bindings.get(key) != Some(binding))
+    }
+
     /// Lists a key as unbound, unless it is bound or the list is full. The name of a standard column always fits.
     pub fn note_key(&mut self, key: &str) {
         if self.has_key(key) || key.contains(char::is_control) {

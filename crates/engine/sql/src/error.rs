@@ -717,8 +717,8 @@ pub fn unknown_table(name: &str, tables: &[&str]) -> SqlError {
         );
     }
     let message = format!(
-        "table \"{name}\" was modified on both sides of a network split and has conflicting versions {}; run \
-         `overlay table resolve` to choose one",
+        "table \"{name}\" was modified on both sides of a network split and has conflicting versions {}; the Leader \
+         merges them once it can read both",
         versions.join(", ")
     );
     // A program that takes the table for missing would try to create it.

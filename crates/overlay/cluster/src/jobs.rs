@@ -31,6 +31,10 @@ pub struct Job {
 
 impl Object for Job {
     const PREFIX: &'static str = JOB_PREFIX;
+
+    fn includes(&self, other: &Job) -> bool {
+        self.spec == other.spec
+    }
 }
 
 /// The definition of a job.

@@ -85,6 +85,13 @@ impl CatalogHandle<'_> {
         true
     }
 
+    /// Drops the sides of a conflict that other nodes have written, as if the split had not ended. Those nodes have
+    /// stored them, and send them again when they return.
+    pub fn keep_own_sides(&self, table: &str) {
+        self.membership.lock().tables.keep_sides_of(table, &self.membership.me);
+        self.membership.announce_self();
+    }
+
     /// Returns whether no later change can be based on an older catalog than this node's. Until then, partitions that
     /// this catalog has dropped may be needed again.
     pub fn is_final(&self) -> bool {

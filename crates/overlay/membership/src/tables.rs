@@ -31,6 +31,8 @@ pub(crate) struct CatalogReplica {
     saved_ledger: Ledger,
     /// Set after a failed write until the next tick, so that a failing disk is not tried for every announcement.
     is_save_delayed: bool,
+    /// Whether the journal has entries that the catalog has dropped, which a further line cannot express.
+    has_dropped_entries: bool,
     /// The numeric part of this process's [`WriterId`]. It starts at a random value.
     writer_number: u64,
     last_proposal: Option<Proposal>,
@@ -89,6 +91,7 @@ impl CatalogReplica {
             saved_catalog: Arc::clone(&catalog),
             saved_ledger: record.ledger,
             is_save_delayed: false,
+            has_dropped_entries: false,
             catalog,
             journal,
             writer_number,
@@ -143,6 +146,12 @@ impl CatalogReplica {
         }
     }
 
+    /// See [`TableCatalog::with_sides_of`].
+    pub(crate) fn keep_sides_of(&mut self, name: &str, node: &NodeId) {
+        self.replace(self.catalog.with_sides_of(name, node));
+        self.has_dropped_entries = true;
+    }
+
     fn replace(&mut self, next: TableCatalog) {
         self.digest = next.digest();
         self.catalog = Arc::new(next);
@@ -167,7 +176,7 @@ impl CatalogReplica {
         let change = Record::new(&self.catalog, &self.saved_catalog, ledger);
         let snapshot = || Record::new(&self.catalog, &TableCatalog::default(), ledger);
         // The earlier lines have the statistics of purged partitions, which include values of their rows.
-        let written = if self.catalog.has_purge_since(&self.saved_catalog) {
+        let written = if self.has_dropped_entries || self.catalog.has_purge_since(&self.saved_catalog) {
             self.journal.rewrite(&snapshot())
         } else {
             self.journal.record(&change, snapshot)
@@ -176,6 +185,7 @@ impl CatalogReplica {
             Ok(()) => {
                 self.saved_catalog = Arc::clone(&self.catalog);
                 self.saved_ledger = change.ledger;
+                self.has_dropped_entries = false;
                 if is_retry {
                     tracing::info!("the table catalog is stored again");
                 }

@@ -294,12 +294,10 @@ pub enum TableEdit {
         added: BTreeSet<String>,
         removed: BTreeSet<String>,
     },
-    /// Resolves a conflict between concurrent versions of the table (its *sides*) by merging their rows.
+    /// Merges the concurrent versions of the table (its *sides*) now. Those that cannot be merged become other tables.
     Resolve {
-        /// The side whose values win where several sides changed a row.
+        /// The side that wins where the sides contradict each other.
         keep: Option<String>,
-        /// Discards all sides other than `keep`.
-        replace: bool,
     },
     /// Closes the table's logs after flushing the rows that can be read. The others are lost.
     AbandonLog {
@@ -328,9 +326,8 @@ impl fmt::Display for TableEdit {
                 added.iter().try_for_each(|tag| write!(f, " +{tag}"))?;
                 removed.iter().try_for_each(|tag| write!(f, " -{tag}"))
             }
-            TableEdit::Resolve { keep: None, .. } => write!(f, "resolve"),
-            TableEdit::Resolve { keep: Some(side), replace: false } => write!(f, "resolve, preferring {side}"),
-            TableEdit::Resolve { keep: Some(side), replace: true } => write!(f, "resolve, keeping only {side}"),
+            TableEdit::Resolve { keep: None } => write!(f, "resolve"),
+            TableEdit::Resolve { keep: Some(side) } => write!(f, "resolve, preferring {side}"),
             TableEdit::AbandonLog { .. } => write!(f, "abandon the log"),
         }
     }

@@ -41,6 +41,11 @@ pub async fn list(client: &Client, name: &str, format: ListFormat) -> Result<Exi
         ListFormat::Table if rows.is_empty() => eprintln!("{name} has no retained changes"),
         ListFormat::Table => print!("{}", TextTable::new(&HEADINGS).with_rows(rows).render()),
     }
+    for change in &history.changes {
+        if let Some(description) = &change.overrules {
+            eprintln!("note: version {} ended a network split. {description}", change.version);
+        }
+    }
     history.truncation.iter().for_each(|truncation| eprintln!("note: {truncation}"));
     Ok(Exit::OK)
 }

@@ -12,6 +12,7 @@ use std::collections::BTreeSet;
 
 use overlay_client::Client;
 use overlay_client::tables::new_change_id;
+use overlay_cluster::tables::merges::SET_ASIDE_TAG;
 use overlay_cluster::tables::names::is_object_name;
 use overlay_cluster::tables::networks::{listed_network, stored_network};
 use overlay_cluster::tables::{Origin, Retention, TableEntry, TableVersion};
@@ -59,7 +60,8 @@ pub fn run(global: &GlobalArgs, command: TableCommand) -> Result<Exit, CliError>
         TableCommand::Conflicts { format } => {
             let all_entries = fetch_entries(client).await?;
             let has_conflict = |name: &String| all_entries.iter().filter(|(other, _)| other == name).count() > 1;
-            let conflicts = all_entries.iter().filter(|(name, _)| has_conflict(name)).cloned().collect();
+            let mut conflicts = all_entries.clone();
+            conflicts.retain(|(name, entry)| has_conflict(name) || entry.tags.contains(SET_ASIDE_TAG));
             list(&conflicts, &all_entries, format.unwrap_or(ListFormat::Table), "no conflicts")
         }
         TableCommand::Show { name, format } => {
@@ -99,9 +101,7 @@ pub fn run(global: &GlobalArgs, command: TableCommand) -> Result<Exit, CliError>
         TableCommand::Resolve { name, keep, abandon_log: true, .. } => {
             edit(client, &name, TableEdit::AbandonLog { keep }, "no longer waits for the rows of its logs").await
         }
-        TableCommand::Resolve { name, keep, replace, .. } => {
-            edit(client, &name, TableEdit::Resolve { keep, replace }, "resolved").await
-        }
+        TableCommand::Resolve { name, keep, .. } => edit(client, &name, TableEdit::Resolve { keep }, "resolved").await,
     })
 }
 
@@ -210,6 +210,6 @@ pub(super) fn find_entry<'a>(entries: &'a NamedEntries, name: &str) -> Result<Op
         }
         (entry, None) => Ok(entry),
         _ => Err(CliError::new(Exit::FAILED, format!("table {name:?} was changed on both sides of a network split"))
-            .hint("list the sides with `overlay table conflicts`, then run `overlay table resolve`")),
+            .hint("the Leader is merging them; if this persists, start all nodes and run `overlay table resolve`")),
     }
 }

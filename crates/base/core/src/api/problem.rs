@@ -36,6 +36,8 @@ pub enum ProblemKind {
     Delivery,
     /// A scheduled import, poll or calibration keeps failing.
     Job,
+    /// The merge after a network split has overruled a change, or set a table aside.
+    Merge,
 }
 
 impl ProblemKind {

@@ -281,8 +281,7 @@ reasons! {
     Conflict = "CONFLICT", FailedPrecondition, 409, "55000", FAILED;
     /// A table was changed on both sides of a network split.
     TableConflict = "TABLE_CONFLICT", FailedPrecondition, 409, "55000", FAILED,
-        "list the conflicts with `overlay table conflicts`, then run `overlay table resolve NAME`, \
-             optionally with `--keep NODE`";
+        "the Leader merges the sides by itself; if this persists, start all nodes and run `overlay table resolve NAME`";
     /// A change cannot be undone, because later changes depend on it.
     CannotUndo = "CANNOT_UNDO", FailedPrecondition, 409, "55000", FAILED;
     /// The configurations of two nodes differ.

@@ -90,6 +90,22 @@ pub struct Alert {
 
 impl Object for Alert {
     const PREFIX: &'static str = ALERT_PREFIX;
+
+    fn includes(&self, other: &Alert) -> bool {
+        self.rule == other.rule
+    }
+
+    /// Also keeps the messages that the other side could not deliver, because their episode may be over by now.
+    fn merge(earlier: Option<Alert>, later: Option<Alert>) -> Option<Alert> {
+        let Some(mut alert) = later else { return earlier };
+        if let Some(mut earlier) = earlier.filter(|earlier| earlier.rule.webhook == alert.rule.webhook) {
+            earlier.outbox.retain(|notification| !alert.outbox.contains(notification));
+            alert.outbox.extend(earlier.outbox);
+            alert.outbox.make_contiguous().sort_by_key(|notification| notification.at);
+            alert.trim_outbox();
+        }
+        Some(alert)
+    }
 }
 
 /// The content of one message to a webhook.

@@ -52,9 +52,9 @@ pub fn remove_idle_sides(sides: &mut Vec<&TableEntry>) {
 }
 
 impl TableEntry {
-    /// Returns whether a statement has removed rows or columns on this side of a split, unknown to `other`.
-    pub fn has_removal_unknown_to(&self, other: &TableEntry) -> bool {
-        self.last_changes.removal.as_ref().is_some_and(|stamp| !other.clock.includes(stamp))
+    /// Returns whether this side of a split has changed the declaration, unknown to `other`.
+    pub fn has_declared_unknown_to(&self, other: &TableEntry) -> bool {
+        self.last_changes.declaration.as_ref().is_some_and(|stamp| !other.clock.includes(stamp))
     }
 
     pub(super) fn last_write(&self) -> &Stamp {
@@ -103,9 +103,9 @@ impl TableEntry {
         let (tagged, tags) = self.latest_sides(sides, |changes| &changes.tags);
         let (retained, retention) = self.latest_sides(sides, |changes| &changes.retention);
         let (_, discard) = self.latest_sides(sides, |changes| &changes.discard);
-        let (_, removal) = self.latest_sides(sides, |changes| &changes.removal);
+        let (_, declaration) = self.latest_sides(sides, |changes| &changes.declaration);
         let (_, log) = self.latest_sides(sides, |changes| &changes.log);
-        self.last_changes = LastChanges { tags, retention, discard, removal, log, write: None };
+        self.last_changes = LastChanges { tags, retention, discard, declaration, log, write: None };
         self.inherit_closed_logs(sides);
         self.tags = tagged.iter().flat_map(|side| &side.tags).cloned().collect();
         // The longest period wins, because merging must not delete rows that a side meant to keep.

@@ -186,6 +186,17 @@ impl TableCatalog {
         next
     }
 
+    /// Returns the catalog without the sides of a conflict that other nodes than `node` have written.
+    pub fn with_sides_of(&self, name: &str, node: &NodeId) -> TableCatalog {
+        let mut next = self.clone();
+        if let Some(sides) = Arc::make_mut(&mut next.entries).get_mut(name)
+            && sides.iter().any(|side| side.changed_by == *node)
+        {
+            sides.retain(|side| side.changed_by == *node);
+        }
+        next
+    }
+
     /// Returns a counter that is higher than that of every committed change.
     pub(super) fn next_counter(&self) -> u64 {
         self.last_counter + 1

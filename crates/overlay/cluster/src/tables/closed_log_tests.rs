@@ -3,6 +3,7 @@ use overlay_core::{NodeId, observations};
 
 use super::ancestry::remove_idle_sides;
 use super::log_changes::CLOSED_LOGS_MAX;
+use super::merges::Content;
 use super::tests::{Replica, day, table_write};
 use super::*;
 
@@ -148,7 +149,13 @@ fn merge_ends_a_gap_only_if_another_side_has_read_an_intact_copy() {
             close(&mut a, "A B", end);
         }
         let sides = [entry(&a), entry(&b)];
-        let merged = a.catalog.resolve("t", &sides, observations::table(), Vec::new(), &a.author);
+        let merged = a.catalog.resolve(
+            "t",
+            &sides,
+            Some(Content { schema: observations::table(), partitions: Vec::new() }),
+            None,
+            &a.author,
+        );
         assert_eq!(merged.entry("t").unwrap().gaps().count(), usize::from(end.is_none()));
     }
 }

@@ -68,13 +68,13 @@ pub struct LastChanges {
     pub retention: Option<Stamp>,
     /// The change that created the table or discarded all its rows.
     pub discard: Option<Stamp>,
-    /// The statement that removed rows or columns. The other side of a split must not restore them unnoticed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub removal: Option<Stamp>,
+    pub declaration: Option<Stamp>,
     /// The change that opened a log, whose rows are in no partition of a common ancestor.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub log: Option<Stamp>,
-    /// The last change that was not a flush, if flushes have followed it. `None` means the entry's own change.
+    /// The last change that was not a flush or the Leader's state in an object, if such changes have followed it.
+    /// `None` means the entry's own change.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub write: Option<Stamp>,
 }
@@ -123,8 +123,7 @@ impl TableEntry {
             && self.retention == other.retention
             && self.log == other.log
             && self.gaps().eq(other.gaps())
-            && self.view() == other.view()
-            && self.version.is_none() == other.version.is_none()
+            && self.current().map(|version| &version.schema) == other.current().map(|version| &version.schema)
             && have_same_content(self.current_partitions(), other.current_partitions())
     }
 

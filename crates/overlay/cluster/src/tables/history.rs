@@ -53,6 +53,7 @@ pub enum TruncationReason {
     Limit,
     FullDisk,
     Purge,
+    /// Only release 0.3.0 and earlier drop changes for this reason.
     Split,
 }
 
@@ -68,6 +69,10 @@ pub struct Change {
     /// The version whose change this one reverts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub undoes: Option<u32>,
+    /// Set if the merge after a network split has decided against some changes, which the version before has. It describes
+    /// them in complete sentences.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub overrules: Option<String>,
     /// The Unix times in milliseconds between which the change took effect. They are equal if it was atomic.
     pub started_at: u64,
     pub ended_at: u64,
@@ -111,7 +116,8 @@ pub enum ChangeKind {
     Rename,
     Retention,
     Undo,
-    /// Consecutive [small writes](super::log), with their corrections and new columns.
+    /// Consecutive [small writes](super::log), with their corrections and new columns. Also the changes of the other
+    /// sides of a network split.
     Live,
 }
 
@@ -178,6 +184,9 @@ impl Change {
 
     /// Describes the operation, such as `delete` or `undo 4`.
     pub fn operation(&self) -> String {
+        if self.overrules.is_some() {
+            return "merge".to_owned();
+        }
         self.undoes.map_or_else(|| self.kind.to_string(), |version| format!("undo {version}"))
     }
 

@@ -239,6 +239,7 @@ impl Change {
         });
         FIXED_BYTES
             + self.user.len()
+            + self.overrules.as_ref().map_or(0, String::len)
             + delta_bytes
             + self.removed_partitions().iter().map(TablePartition::encoded_bytes).sum::<usize>()
             + (self.added_sources.len() + self.removed_sources.len()) * SOURCE_BYTES

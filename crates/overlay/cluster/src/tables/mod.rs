@@ -33,6 +33,7 @@
 //! - [`catalog`] finds, merges and replicates entries.
 //! - `successor` derives the next entry of a table.
 //! - [`limits`] bounds the catalog, and drops the oldest history.
+//! - [`merges`] ends a conflict, and records what lost.
 //! - [`objects`] stores alerts, jobs and other settings as entries.
 //! - [`networks`] records which tables share their sites and views.
 //! - `declarations` keeps a table consistent with the tables of its sites, flags and calibrations.
@@ -56,6 +57,7 @@ pub mod history;
 pub mod limits;
 pub mod log;
 mod log_changes;
+pub mod merges;
 pub mod names;
 pub mod networks;
 pub mod objects;

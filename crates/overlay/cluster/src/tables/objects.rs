@@ -1,7 +1,9 @@
 //! Stores alerts, jobs, publications, networks and the settings of devices in the catalog, which is replicated and backed up.
 //!
-//! An object is an entry with a reserved name and a JSON document, and has no partitions or history. Queries do not see
-//! it. Only an administrator may list or edit it as an entry, because a webhook's address is a secret. A network is
+//! An object is an entry with a reserved name and a JSON document, and has no partitions. Its history has only
+//! what lost in a merge. Queries do not see it.
+//!
+//! Only an administrator may list or edit it as an entry, because a webhook's address is a secret. A network is
 //! listed with its tables.
 
 use std::sync::Arc;
@@ -14,7 +16,7 @@ use serde::de::DeserializeOwned;
 use super::catalog::{Proposal, TableCatalog};
 use super::entry::TableEntry;
 use super::error::TableError;
-use super::history::History;
+use super::merges::{Content, Overruled};
 use super::names::{NETWORK_PREFIX, PUBLICATION_PREFIX};
 use super::receipt::ChangeSummary;
 use super::successor::Author;
@@ -22,13 +24,20 @@ use super::version::TableVersion;
 use crate::publications::Publication;
 
 /// A kind of object in the catalog.
-pub trait Object: Serialize + DeserializeOwned {
+pub trait Object: Serialize + DeserializeOwned + PartialEq {
     /// Precedes the name of the object in the name of its entry.
     const PREFIX: &'static str;
 
-    /// Combines the changes of two sides of a network split. `None` is a removal. By default, the later change wins.
-    fn merge(_earlier: Option<Self>, later: Option<Self>) -> Option<Self> {
-        later
+    /// Returns whether this object has everything that a user has set in `other`. The Leader's state does not count.
+    fn includes(&self, other: &Self) -> bool {
+        self == other
+    }
+
+    /// Combines two sides of a network split, of which a user has edited `later` last. `None` is a removal.
+    ///
+    /// By default, the later edit wins, and an edit beats a removal.
+    fn merge(earlier: Option<Self>, later: Option<Self>) -> Option<Self> {
+        later.or(earlier)
     }
 }
 
@@ -37,8 +46,9 @@ impl Object for Network {
 
     /// Keeps only the tables of both sides. A table outside the network has its private sites in edits of its own.
     fn merge(earlier: Option<Network>, later: Option<Network>) -> Option<Network> {
-        let mut network = later?;
-        network.added.retain(|table| earlier.as_ref().is_some_and(|earlier| earlier.contains(table)));
+        let sides = [earlier, later];
+        let mut network = sides.iter().flatten().last()?.clone();
+        network.added.retain(|table| sides.iter().all(|side| side.as_ref().is_some_and(|side| side.contains(table))));
         network.into_record()
     }
 }
@@ -60,9 +70,25 @@ impl Object for Publication {
 impl TableCatalog {
     /// Returns an object. If several sides of a network split have changed it, they are [merged](Object::merge).
     pub fn object<T: Object>(&self, name: &str) -> Option<T> {
-        let mut sides = Vec::from_iter(self.entries(&format!("{}{name}", T::PREFIX)));
-        sides.sort_by_key(|side| side.changed_at);
-        sides.into_iter().map(|side| document(side)).reduce(T::merge)?
+        self.object_sides(&format!("{}{name}", T::PREFIX)).into_iter().map(document).reduce(T::merge)?
+    }
+
+    /// Returns the entries of an object in the order in which they are merged: the latest edit by a user comes last.
+    fn object_sides(&self, entry_name: &str) -> Vec<&TableEntry> {
+        let mut sides = Vec::from_iter(self.entries(entry_name).iter().map(Arc::as_ref));
+        let is_edited = |side: &TableEntry| self.is_edited(entry_name, side);
+        // The Leader's state is no edit, and so does not beat a removal.
+        if sides.iter().any(|side| is_edited(side) && side.version.is_none()) {
+            sides.retain(|side| is_edited(side));
+        }
+        let edited_at = |side: &TableEntry| side.current().map_or(side.changed_at, |version| version.created_at);
+        sides.sort_by_key(|side| (is_edited(side), edited_at(side), side.changed_at));
+        sides
+    }
+
+    /// Returns whether a user has changed one side of an object since the split.
+    fn is_edited(&self, entry_name: &str, side: &TableEntry) -> bool {
+        self.entries(entry_name).iter().any(|other| !other.clock.includes(side.last_write()))
     }
 
     /// Returns the entry with the latest change of an object, even during a conflict. It may be a tombstone.
@@ -90,29 +116,56 @@ impl TableCatalog {
             return Err(TableError::AlreadyExists(name));
         }
         let schema = object.map(|object| TableSchema::of_document(serde_json::json!(object))).transpose();
-        self.replace_object(&name, schema.map_err(|error| TableError::LimitExceeded(error.0))?, author)
-    }
-
-    /// Proposes to end the conflict of an object's entry with the object that [`Self::object`] returns.
-    pub fn resolve_object(&self, entry_name: &str, author: &Author) -> Result<Proposal, TableError> {
-        if let Some(name) = entry_name.strip_prefix(Network::PREFIX) {
-            return self.put_object(name, self.object::<Network>(name).as_ref(), author);
-        }
-        if let Some(name) = entry_name.strip_prefix(Publication::PREFIX) {
-            return self.put_object(name, self.object::<Publication>(name).as_ref(), author);
-        }
-        self.replace_object(entry_name, self.object_entry(entry_name).and_then(TableEntry::view).cloned(), author)
-    }
-
-    fn replace_object(&self, name: &str, schema: Option<TableSchema>, author: &Author) -> Result<Proposal, TableError> {
-        let number = self.next_version(name);
-        let version =
-            schema.map(|schema| TableVersion { number, created_at: author.unix_ms, schema, partitions: Vec::new() });
-        let entry = TableEntry { version, history: History::default(), ..self.tombstone(name, author) };
+        let schema = schema.map_err(|error| TableError::LimitExceeded(error.0))?;
+        let unedited = self.latest(&name).filter(|parent| have_same_settings(document(parent).as_ref(), object));
+        let created_at = unedited.and_then(TableEntry::current).map_or(author.unix_ms, |version| version.created_at);
+        let number = self.next_version(&name);
+        let mut entry = self.tombstone(&name, author);
+        entry.version = schema.map(|schema| TableVersion { number, created_at, schema, partitions: Vec::new() });
+        entry.last_changes.write = unedited.map(|parent| parent.last_write().clone());
         if entry.version.is_some() {
-            self.check_limits(name, &entry)?;
+            self.check_limits(&name, &entry)?;
         }
-        Ok(self.build_proposal([(name, entry)], author, ChangeSummary::default()))
+        Ok(self.build_proposal([(&*name, entry)], author, ChangeSummary::default()))
+    }
+
+    /// Proposes to end the conflict of an entry with the object that [`Self::object`] returns, if it is of this kind.
+    pub fn resolve_object<T: Object>(&self, entry_name: &str, author: &Author) -> Option<Proposal> {
+        let merged: Option<T> = self.object(entry_name.strip_prefix(T::PREFIX)?);
+        let sides = self.object_sides(entry_name);
+        let content = |schema: &TableSchema| Content { schema: schema.clone(), partitions: Vec::new() };
+        let latest = sides.iter().rev().find_map(|side| side.view());
+        // The union of the sides may exceed the size of an object.
+        let schema = merged.as_ref().map(|merged| TableSchema::of_document(serde_json::json!(merged)).ok());
+        let result = schema.and_then(|schema| schema.as_ref().or(latest).map(content));
+
+        let mut overruled = None;
+        let mut winner = None;
+        for side in &sides {
+            let own: Option<T> = document(side);
+            if have_same_settings(merged.as_ref(), own.as_ref()) {
+                winner = Some(side);
+            } else if self.is_edited(entry_name, side)
+                && merged.as_ref().zip(own).is_none_or(|(all, own)| !all.includes(&own))
+            {
+                let change = if side.version.is_some() { "change" } else { "removal" };
+                let description = format!("The {change} on node {} was overruled.", side.changed_by);
+                let content = side.view().map(content).or(result.clone());
+                overruled = content.map(|content| Overruled { description, content, updated: 0 });
+            }
+        }
+        let mut proposal = self.resolve(entry_name, &sides, result, overruled, author);
+        // Another split may follow before the other side has this entry, which is no edit by itself.
+        Arc::make_mut(&mut proposal.0[0].1).last_changes.write = winner.map(|side| side.last_write().clone());
+        Some(proposal)
+    }
+}
+
+/// Returns whether two objects differ at most in the Leader's state.
+fn have_same_settings<T: Object>(left: Option<&T>, right: Option<&T>) -> bool {
+    match (left, right) {
+        (Some(left), Some(right)) => left.includes(right) && right.includes(left),
+        _ => left.is_none() && right.is_none(),
     }
 }
 
@@ -129,11 +182,11 @@ mod tests {
 
     use super::super::tests::Replica;
     use super::*;
-    use crate::jobs::{BackupTask, Job};
+    use crate::jobs::{BackupTask, Job, Progress};
 
-    /// Changes an object on both sides of a split, and returns it after they have met. Asserts that neither the order of
-    /// the nodes nor the resolution changes the result.
-    fn after_split<T: Object + PartialEq + Debug>(before: &T, earlier: Option<&T>, later: Option<&T>) -> Option<T> {
+    /// Changes an object on both sides of a split, and returns it after they have met, with the one that an undo restores.
+    /// Asserts that neither the order of the nodes nor the resolution changes the result.
+    fn merge<T: Object + Debug>(before: &T, earlier: Option<&T>, later: Option<&T>) -> (Option<T>, Option<T>) {
         let [first, second] = [["A", "B"], ["B", "A"]].map(|nodes| {
             let [mut one, mut other] = nodes.map(Replica::new);
             one.commit(|catalog, author| catalog.put_object("air", Some(before), author)).unwrap();
@@ -147,23 +200,43 @@ mod tests {
             let entry_name = format!("{}air", T::PREFIX);
             assert!(one.catalog.is_in_conflict(&entry_name));
             let during_conflict = other.catalog.object::<T>("air");
-            one.commit(|catalog, author| catalog.resolve_object(&entry_name, author)).unwrap();
+            one.commit(|catalog, author| Ok(catalog.resolve_object::<T>(&entry_name, author).unwrap())).unwrap();
             assert!(!one.catalog.is_in_conflict(&entry_name));
             assert_eq!(one.catalog.object("air"), during_conflict);
-            during_conflict
+            let undo = one.catalog.find_undo(&entry_name, None).ok();
+            let overruled = undo.and_then(|undo| undo.before?.schema.view.clone()?.document);
+            (during_conflict, overruled.map(|document| T::deserialize(document).unwrap()))
         });
         assert_eq!(first, second);
         first
     }
 
-    #[test]
-    fn later_change_of_an_object_wins() {
+    fn after_split<T: Object + Debug>(before: &T, earlier: Option<&T>, later: Option<&T>) -> Option<T> {
+        merge(before, earlier, later).0
+    }
+
+    fn job(interval_s: u32, succeeded_at: Option<u64>) -> Job {
         let task = BackupTask { location: "/backup".to_owned(), keep: 1.try_into().unwrap() };
-        let [before, earlier, later] =
-            [60, 61, 62].map(|interval_s| Job { spec: task.clone().every(interval_s), progress: Default::default() });
-        assert_eq!(after_split(&before, Some(&earlier), Some(&later)).as_ref(), Some(&later));
-        assert_eq!(after_split(&before, None, Some(&later)).as_ref(), Some(&later));
-        assert_eq!(after_split(&before, Some(&earlier), None), None);
+        Job { spec: task.every(interval_s), progress: Progress { succeeded_at, ..Progress::default() } }
+    }
+
+    #[test]
+    fn later_edit_wins_and_beats_a_removal() {
+        let [before, earlier, later] = [60, 61, 62].map(|interval_s| job(interval_s, None));
+        assert_eq!(merge(&before, Some(&earlier), Some(&later)), (Some(later.clone()), Some(earlier.clone())));
+        assert_eq!(merge(&before, None, Some(&later)), (Some(later.clone()), Some(later)));
+        assert_eq!(merge(&before, Some(&earlier), None), (Some(earlier.clone()), Some(earlier)));
+    }
+
+    #[test]
+    fn state_of_the_leader_overrules_nothing() {
+        let before = job(60, None);
+        let edited = job(61, None);
+        let [earlier, later] = [1, 2].map(|time| job(60, Some(time)));
+        assert_eq!(merge(&before, Some(&edited), Some(&later)), (Some(edited), None));
+        assert_eq!(merge(&before, None, Some(&later)), (None, None));
+        let (merged, overruled) = merge(&before, Some(&earlier), Some(&later));
+        assert_eq!((merged, overruled), (Some(later), None));
     }
 
     #[test]
@@ -173,7 +246,7 @@ mod tests {
             Publication { shows_names: true, site_names, ..Publication::current_or_default(Vec::new(), "air") };
         let [earlier, later] = ["one", "two"].map(|title| Publication { title: title.to_owned(), ..before.clone() });
         assert_eq!(after_split(&before, Some(&earlier), Some(&later)).as_ref(), Some(&later));
-        assert_eq!(after_split(&before, None, Some(&later)), None);
+        assert_eq!(merge(&before, None, Some(&later)), (None, Some(later)));
         let coarser = Publication { grid_m: 2000, ..before.clone() };
         let nameless = Publication { shows_names: false, site_names: [].into(), ..before.clone() };
         let both = Some(Publication { grid_m: 2000, ..nameless.clone() });

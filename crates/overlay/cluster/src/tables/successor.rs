@@ -74,7 +74,7 @@ impl TableCatalog {
                 tags: Some(stamp.clone()),
                 retention: Some(stamp.clone()),
                 discard: Some(stamp.clone()),
-                removal: None,
+                declaration: None,
                 log: None,
                 write: None,
             },
@@ -136,11 +136,27 @@ impl TableCatalog {
         written: RowCounts,
         author: &Author,
     ) {
-        let parent = self.latest(name);
+        entry.record(self.latest(name), self.next_version(name), kind, written, author);
+        if name.starts_with(RESTORING_PREFIX) {
+            entry.history.changes.clear();
+        }
+    }
+}
+
+impl TableEntry {
+    /// Adds the change from `parent` to this entry to the history, as the one that created `version`.
+    pub(super) fn record(
+        &mut self,
+        parent: Option<&TableEntry>,
+        version: u32,
+        kind: ChangeKind,
+        written: RowCounts,
+        author: &Author,
+    ) {
         let before = parent.and_then(TableEntry::current);
         // A time is rounded up, so that a change never seems to precede its request.
         let (started_at, ended_at) = author.arrival_ms.unwrap_or((author.unix_ms + 1, author.unix_ms + 1));
-        let rows = entry.current().map(TableVersion::rows);
+        let rows = self.current().map(TableVersion::rows);
         let rows_before = before.map_or(0, TableVersion::rows);
         let inserted = written.inserted.max(rows.unwrap_or(0).saturating_sub(rows_before));
         let no_sources = BTreeSet::new();
@@ -148,31 +164,35 @@ impl TableCatalog {
         let kind = author.kind.unwrap_or(kind);
         let has_gap = kind == ChangeKind::DropWithoutLog || parent.is_some_and(|parent| parent.gaps().next().is_some());
         let mut change = Change {
-            version: self.next_version(name),
+            version,
             id: author.change,
             kind,
             user: author.user.clone(),
             undoes: None,
+            overrules: None,
             started_at: if started_at == 0 { before.map_or(0, |version| version.created_at) } else { started_at },
             ended_at,
             inserted,
             updated: written.updated,
             deleted: rows_before.saturating_add(inserted).saturating_sub(rows.unwrap_or(0)),
             rows,
-            before: before.map(|before| VersionDelta::new(before, entry.current(), has_gap)),
-            added_sources: entry.sources.difference(old_sources).map(|source| source.digest).collect(),
-            removed_sources: old_sources - &entry.sources,
+            before: before.map(|before| VersionDelta::new(before, self.current(), has_gap)),
+            added_sources: self.sources.difference(old_sources).map(|source| source.digest).collect(),
+            removed_sources: old_sources - &self.sources,
         };
         if let Some((parent, delta)) = parent.zip(change.before.as_mut()).filter(|_| rows.is_none()) {
             delta.tags = parent.tags.clone();
             delta.retention = parent.retention;
         }
-        if let Some(version) = &mut entry.version {
+        if let Some(version) = &mut self.version {
             version.created_at = change.ended_at;
+            if before.and_then(|before| before.schema.declaration.as_ref()) != version.schema.declaration.as_ref() {
+                self.last_changes.declaration = Some(self.stamp.clone());
+            }
         }
-        entry.history.changes.push(Arc::new(change));
-        if !author.keeps_history || name.starts_with(RESTORING_PREFIX) {
-            entry.history.changes.clear();
+        self.history.changes.push(Arc::new(change));
+        if !author.keeps_history {
+            self.history.changes.clear();
         }
     }
 }

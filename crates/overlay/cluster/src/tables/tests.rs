@@ -8,6 +8,7 @@ use super::ancestry::{SUPERSEDED_MAX, common_ancestor};
 use super::catalog::TOMBSTONES_MAX;
 use super::entry::RECEIPTS_MAX;
 use super::limits::TABLES_MAX;
+use super::merges::Content;
 use super::version::PARTITIONS_MAX;
 use super::*;
 use crate::routing::KnownPartition;
@@ -277,9 +278,15 @@ fn replicas_converge_on_latest_concurrent_changes() {
                     let partitions = vec![day(random.i64(0..9), step.into())];
                     let result = replica.commit(|catalog, author| match random.u8(..5) {
                         0 => catalog.remove(name, author),
-                        1 => catalog
-                            .conflict(name, None)
-                            .map(|_| catalog.resolve(name, &[], observations::table(), partitions, author)),
+                        1 => catalog.conflict(name, None).map(|_| {
+                            catalog.resolve(
+                                name,
+                                &[],
+                                Some(Content { schema: observations::table(), partitions }),
+                                None,
+                                author,
+                            )
+                        }),
                         _ => catalog.write(
                             name,
                             PartitionWrite { replace: random.bool(), ..table_write(partitions) },

@@ -15,6 +15,7 @@ use super::entry::TableEntry;
 use super::error::TableError;
 use super::history::{Change, ChangeKind};
 use super::log::TableLog;
+use super::names::is_object_name;
 use super::receipt::ChangeSummary;
 use super::retention::Expiry;
 use super::sources::Source;
@@ -178,6 +179,8 @@ impl Undo<'_> {
     /// Returns whether the table is still as the change left it.
     pub fn is_latest(&self) -> bool {
         match (&self.after, self.current) {
+            // The Leader keeps storing its state in an object, which is restored as a whole.
+            _ if is_object_name(self.name) => true,
             (Some(after), Some(current)) => {
                 after.schema == current.schema && have_same_content(&after.partitions, &current.partitions)
             }

@@ -1,7 +1,6 @@
 //! Validates each kind of write against the catalog and builds its [`Proposal`]. The catalog itself is not modified.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use overlay_core::declaration::Declaration;
 use overlay_core::row_counts::RowCounts;
@@ -11,7 +10,7 @@ use overlay_core::{DateRange, PartitionId, TableSchema};
 use super::catalog::{Proposal, TableCatalog};
 use super::entry::TableEntry;
 use super::error::TableError;
-use super::history::{ChangeKind, History, TruncationReason};
+use super::history::{ChangeKind, History};
 use super::receipt::ChangeSummary;
 use super::retention::{Expiry, Retention};
 use super::sources::{IdempotencyKey, KeyedUpload, Source};
@@ -49,8 +48,6 @@ pub struct PartitionWrite {
     pub is_complete: bool,
     /// Whether the files that were imported may be imported again, because some of their rows are deleted.
     pub forgets_sources: bool,
-    /// Whether a statement removes rows or columns; see [`super::LastChanges::removal`].
-    pub removes_data: bool,
 }
 
 impl PartitionWrite {
@@ -69,7 +66,6 @@ impl PartitionWrite {
             replace: false,
             is_complete: false,
             forgets_sources: false,
-            removes_data: false,
         }
     }
 
@@ -122,9 +118,6 @@ impl TableCatalog {
         };
         if write.replace || write.forgets_sources {
             entry.forget_sources();
-        }
-        if write.removes_data {
-            entry.last_changes.removal = Some(entry.stamp.clone());
         }
         if write.replace {
             entry.closed_logs.clear();
@@ -376,45 +369,6 @@ impl TableCatalog {
             self.record(name, &mut removed, ChangeKind::Rename, RowCounts::default(), author);
         }
         Ok(self.build_proposal([(new_name, renamed), (name, removed)], author, ChangeSummary::default()))
-    }
-
-    /// Proposes to resolve a conflict with the given partitions, and the settings and sources of `sides`, which must not
-    /// be tombstones. Without sides and partitions, the table is removed. Limits are not checked, because the sides
-    /// already exist and a conflict must always be resolvable.
-    pub fn resolve(
-        &self,
-        name: &str,
-        sides: &[&TableEntry],
-        schema: TableSchema,
-        mut partitions: Vec<TablePartition>,
-        author: &Author,
-    ) -> Proposal {
-        let mut entry = self.tombstone(name, author);
-        if !partitions.is_empty() || !sides.is_empty() {
-            entry.inherit(sides);
-            for partition in &mut partitions {
-                let id = partition.metadata.id;
-                let has_it = |side: &Arc<TableEntry>| {
-                    side.current_partitions().binary_search_by_key(&id, |other| other.metadata.id).is_ok()
-                };
-                // A partition that one side has removed counts as written again.
-                let mut lacking = self.entries(name).iter().filter(|side| !has_it(side));
-                if lacking.any(|side| partition.stamp.as_ref().is_none_or(|stamp| side.clock.includes(stamp))) {
-                    partition.stamp = Some(entry.stamp.clone());
-                }
-            }
-            let number = self.next_version(name);
-            partitions.sort_by_key(|partition| partition.metadata.id);
-            entry.version = Some(TableVersion { number, created_at: author.unix_ms, schema, partitions });
-        }
-        if self.is_in_conflict(name) {
-            entry.history.truncate(usize::MAX, TruncationReason::Split, author.unix_ms);
-        } else {
-            // There is one side, whose log is abandoned.
-            let author = Author { arrival_ms: Some((0, author.unix_ms)), user: String::new(), ..author.clone() };
-            self.record(name, &mut entry, ChangeKind::Live, RowCounts::default(), &author);
-        }
-        self.build_proposal([(name, entry)], author, ChangeSummary::default())
     }
 }
 

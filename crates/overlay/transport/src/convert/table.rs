@@ -42,7 +42,7 @@ message! { Truncation as wire::HistoryTruncation { reason, unix_ms } }
 message! {
     Change as wire::TableChange {
         version, id, kind, user, undoes, started_at: started_at_ms, ended_at: ended_at_ms, inserted, updated, deleted, rows,
-        before, added_sources, removed_sources,
+        before, added_sources, removed_sources, overrules,
     }
 }
 message! {
@@ -59,7 +59,7 @@ message! { KeyedUpload as wire::KeyedUpload { source, content, change, oldest_un
 message! { IdempotencyKey as wire::IdempotencyKey { digest, content } }
 message! { SupersededPartition as wire::SupersededPartition { id, stamp, removed_by } }
 message! { Expiry as wire::Expiry { unix_ms, is_paused } }
-message! { LastChanges as wire::LastChanges { tags, retention, discard, removal, log, write } }
+message! { LastChanges as wire::LastChanges { tags, retention, discard, declaration, log, write } }
 message! { Receipt as wire::Receipt { change, summary } }
 message! { Stamp as wire::Stamp { counter, writer } checked by check_counter }
 message! {
@@ -351,11 +351,11 @@ pub(crate) fn edit_to_wire(name: &str, edit: TableEdit, change: ChangeId) -> wir
         TableEdit::Tag { added, removed } => {
             Edit::Tags(wire::TableTags { added: added.into_wire(), removed: removed.into_wire() })
         }
-        TableEdit::Resolve { keep, replace } => {
-            Edit::Resolve(wire::TableResolution { keep: keep.unwrap_or_default(), replace, abandons_log: false })
+        TableEdit::Resolve { keep } => {
+            Edit::Resolve(wire::TableResolution { keep: keep.unwrap_or_default(), abandons_log: false })
         }
         TableEdit::AbandonLog { keep } => {
-            Edit::Resolve(wire::TableResolution { keep: keep.into_wire(), replace: false, abandons_log: true })
+            Edit::Resolve(wire::TableResolution { keep: keep.into_wire(), abandons_log: true })
         }
     };
     wire::TableEditRequest { name: name.to_owned(), edit: Some(edit), change: change.0 }
@@ -383,8 +383,8 @@ pub(crate) fn edit_from_wire(request: wire::TableEditRequest) -> Result<(String,
         Edit::Resolve(wire::TableResolution { keep, abandons_log: true, .. }) => {
             TableEdit::AbandonLog { keep: Wire::from_wire(keep)? }
         }
-        Edit::Resolve(wire::TableResolution { keep, replace, .. }) => {
-            TableEdit::Resolve { keep: (!keep.is_empty()).then_some(keep), replace }
+        Edit::Resolve(wire::TableResolution { keep, .. }) => {
+            TableEdit::Resolve { keep: (!keep.is_empty()).then_some(keep) }
         }
     };
     Ok((request.name, edit, change_from_wire(request.change)?))

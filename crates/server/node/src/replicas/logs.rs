@@ -11,6 +11,7 @@ use std::time::Duration;
 use arrow::array::RecordBatch;
 use bytes::Bytes;
 use futures::future::join_all;
+use overlay_cluster::consensus::WriteMode;
 use overlay_cluster::routing::path::{Path, shortest};
 use overlay_cluster::tables::{ClosedLog, EARLIEST_LOST_S, LogPosition, TableLog};
 use overlay_core::NodeId;
@@ -127,6 +128,12 @@ impl LogReplicas {
             content.lost_s = Some(Bounds { min: EARLIEST_LOST_S, max });
         }
         content
+    }
+
+    /// Returns the records up to `end` in this node's copy of a closed log, if it still has one.
+    pub(crate) async fn read_closed(&self, log: &TableLog, end: LogPosition) -> Result<Vec<RecordBatch>, Failure> {
+        let content = self.read_copy(self.node.me(), &TableLog { first_segment: 0, ..log.clone() }).await?;
+        Ok(content.records.into_iter().filter(|(position, _)| *position <= end).map(|(_, rows)| rows).collect())
     }
 
     /// Estimates the horizon of a log of release 0.2.0, which stored none. The clock may be wrong after a power loss.
@@ -308,8 +315,11 @@ impl LogReplicas {
         let is_old = |(id, since): (&u64, &Instant)| (since.elapsed() >= UNLISTED_RETENTION).then_some(*id);
         let old: BTreeSet<u64> = unlisted_since.iter().filter_map(is_old).collect();
         let store = Arc::clone(&self.store);
+        let may_be_merged = membership.write_mode() == WriteMode::Available;
+        let is_final = membership.catalog().is_final();
+        let member_count = membership.topology().members.len();
         let delete = move || {
-            let mut has_succeeded = true;
+            let mut is_done = true;
             let open_logs = BTreeMap::from_iter(catalog.logs().into_iter().map(|(table, log)| (log.id, (table, log))));
             for (id, copy) in copies {
                 // The description has no checksum, and a changed bit must not make an open log look closed.
@@ -317,6 +327,15 @@ impl LogReplicas {
                     Some((table, log)) if catalog.entry(table).is_some() => Ok((table.clone(), TableLog::clone(log))),
                     _ => serde_json::from_slice::<(String, TableLog)>(&copy.description),
                 };
+                // Each side of a split flushes this log, and the merge must tell its rows from their own.
+                if let Ok((table, log)) = &description
+                    && may_be_merged
+                    && log.nodes.len() == member_count
+                    && (!is_final || catalog.is_in_conflict(table))
+                {
+                    is_done = false;
+                    continue;
+                }
                 let outcome =
                     match description.map_or(Some(0), |(table, log)| catalog.first_needed_segment(&table, &log)) {
                         Some(first_needed) if !(old.contains(&id) && copy.is_empty()) => copy.truncate(first_needed),
@@ -324,10 +343,10 @@ impl LogReplicas {
                     };
                 if let Err(error) = outcome {
                     tracing::debug!(%error, "cannot delete a flushed log; the node will try again");
-                    has_succeeded = false;
+                    is_done = false;
                 }
             }
-            has_succeeded
+            is_done
         };
         // The task fails only if the process is exiting.
         self.threads.run_blocking(delete).await.unwrap_or(false) && unlisted_since.is_empty()

@@ -84,6 +84,25 @@ struct TableState {
 
 impl Object for StoredInstruments {
     const PREFIX: &'static str = INSTRUMENTS_PREFIX;
+
+    fn includes(&self, other: &StoredInstruments) -> bool {
+        other.instruments.0.iter().all(|(id, theirs)| !theirs.has_assignment_unknown_to(&self.instruments.get(id)))
+    }
+
+    /// Keeps the instruments of both sides. Of two with the same id, an operator's assignment decides.
+    fn merge(earlier: Option<StoredInstruments>, later: Option<StoredInstruments>) -> Option<StoredInstruments> {
+        let Some(mut merged) = later else { return earlier };
+        let earlier = earlier.unwrap_or_default();
+        for (id, theirs) in earlier.instruments.0 {
+            let own = merged.instruments.0.entry(id).or_insert_with(|| Arc::clone(&theirs));
+            if theirs.has_assignment_unknown_to(own) && !own.has_assignment_unknown_to(&theirs) {
+                *own = theirs;
+            }
+        }
+        merged.companions.extend(earlier.companions);
+        merged.joining.extend(earlier.joining);
+        Some(merged)
+    }
 }
 
 impl StoredInstruments {

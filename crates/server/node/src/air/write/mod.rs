@@ -5,6 +5,7 @@
 //! - `device_records` holds the clocks and the budgets of devices.
 //! - `supporting` adds rows to the tables of a network, and `privacy` finds those that keep its sites private.
 //! - `jurisdiction` records the rules that a network's files imply.
+//! - `splits` merges the objects and the site edits of the sides of a network split.
 //! - [`companion`] finds the table of a network that takes imported files.
 //! - `device_filter` applies the clocks and the budgets of devices to their rows, with the functions of `device_rows`.
 //! - `instruments` keeps the bindings of the devices' keys, and `senders` collects the changes that a request makes to them.
@@ -26,4 +27,5 @@ pub(crate) mod jurisdiction;
 pub(crate) mod networks;
 pub(crate) mod privacy;
 mod senders;
+pub(crate) mod splits;
 pub(crate) mod supporting;

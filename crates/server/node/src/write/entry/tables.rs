@@ -25,10 +25,10 @@ use crate::air::write::privacy::Purpose;
 use crate::write::adoption::{Target, check_not_configured, configuration_author, configured_table};
 use crate::write::fence::Fence;
 use crate::write::maintenance::history::{is_removal_for_space, wait_until_deleted};
-use crate::write::maintenance::reconciler::Reconciler;
+use crate::write::maintenance::reconciler::{self, Reconciler};
 use crate::write::permissions::{check_undo, may_caretaker_create};
 use crate::write::plan::upsert::Keys;
-use crate::write::plan::{expiry, merge, sides, undo, upsert};
+use crate::write::plan::{expiry, merge, undo, upsert};
 use crate::write::transaction::{Change, Committed, Plan, Transaction, count_placed_replicas, outcome_of};
 use crate::write::workspace::Workspace;
 use crate::write::writer::{TableWriter, WRITE_OPERATION};
@@ -383,13 +383,19 @@ impl TableApi {
             TableEdit::Tag { added, removed } => {
                 Plan::new(move |catalog, author| catalog.tag(name, added, removed, author))
             }
-            TableEdit::Resolve { keep: None, .. } => {
-                sides::plan_resolution(transaction, None, false).await?.with_purpose(Purpose::CorrectRows)
+            TableEdit::Resolve { keep } => {
+                transaction.catalog().conflict(name, keep.as_deref())?;
+                reconciler::plan_now(transaction, keep.as_deref()).await?
             }
-            TableEdit::Resolve { keep: Some(keep), replace } => {
-                sides::plan_resolution(transaction, Some(keep), *replace).await?.deleting(edit.to_string())
+            TableEdit::AbandonLog { keep } => {
+                let mut sides = transaction.catalog().entries(name).iter();
+                if sides.all(|side| side.log.is_none() && side.gaps().next().is_none()) {
+                    return Err(self.writer.invalid_request(format!("table {name:?} has no log")));
+                }
+                tracing::warn!(table = name, "abandoning the rows of its log that cannot be read");
+                let plan = reconciler::plan_now(transaction, keep.as_deref()).await?;
+                plan.amended(|proposal, _| proposal.abandon_gaps())
             }
-            TableEdit::AbandonLog { keep } => sides::plan_abandonment(transaction, keep.as_deref()).await?,
         })
     }
 

@@ -1,29 +1,30 @@
-//! Reconciles the tables that were written on several sides of a network split, unless that needs a decision.
+//! Reconciles the tables that were written on several sides of a network split, and reports what lost.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use overlay_cluster::tables::Stamp;
-use overlay_cluster::tables::ancestry::remove_idle_sides;
-use overlay_cluster::tables::names::is_object_name;
+use overlay_cluster::tables::merges::SET_ASIDE_TAG;
+use overlay_cluster::tables::{Stamp, TableCatalog, TableEntry};
 use overlay_core::api::failure::Failure;
-use overlay_core::api::reason::Reason;
+use overlay_core::site_edits;
+use overlay_runtime::problems::ProblemKind;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::air::write::privacy::Purpose;
+use crate::air::write::splits;
 use crate::write::adoption::Target;
-use crate::write::plan::sides::plan_resolution;
+use crate::write::plan::rewriter::ids;
 use crate::write::transaction::{Change, Plan, Transaction};
 use crate::write::writer::TableWriter;
 
-/// The delay after a failed attempt. It doubles with each failure, because only an operator ends a real conflict.
+/// The delay after a failed attempt. It doubles with each failure.
 const RETRY_DELAY_MIN: Duration = Duration::from_secs(1);
-const RETRY_DELAY_MAX: Duration = Duration::from_secs(600);
-/// The longest delay after a failure other than a conflict. Writes wait for the attempt, and are retried for 30 s.
-const TRANSIENT_RETRY_DELAY_MAX: Duration = Duration::from_secs(16);
+/// Writes wait for the next attempt, and are retried for 30 s.
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(16);
+/// The time for which a merge that has overruled a change is a problem: one hour. The history shows it for longer.
+const REPORTED_MS: u64 = 3_600_000;
 
 /// Ends conflicts in the background, and for the writes that find one.
 pub struct Reconciler {
@@ -53,10 +54,48 @@ impl Reconciler {
         loop {
             let _ = tokio::time::timeout(RETRY_DELAY_MIN, changes.changed()).await;
             self.reconcile_all().await;
+            self.report();
         }
     }
 
-    /// Reconciles every table that has several sides and needs no decision.
+    /// Raises a problem on the Leader for each recent change that was overruled, and each table that was set aside.
+    fn report(&self) {
+        let node = &self.writer.node;
+        let catalog = if node.membership.is_leader() { self.writer.current_catalog() } else { Arc::default() };
+        let now_ms = node.membership.unix_ms();
+        let mut subjects = Vec::new();
+        let mut raise = |subject: String, message: String, remedy: String| {
+            node.problems().raise(ProblemKind::Merge, &subject, message, remedy);
+            subjects.push(subject);
+        };
+        for (name, entries) in catalog.iter() {
+            let [entry] = entries else { continue };
+            if entry.tags.contains(SET_ASIDE_TAG) {
+                let message =
+                    format!("Table {name} has the rows of one side of a network split, which could not be merged.");
+                let remedy = format!(
+                    "Copy the rows that you need, and remove it. To keep it, run `overlay table untag {name} {SET_ASIDE_TAG}`."
+                );
+                raise(name.to_owned(), message, remedy);
+            }
+            let changes = entry.history.changes.iter().rev();
+            for change in changes.take_while(|change| now_ms.saturating_sub(change.ended_at) < REPORTED_MS) {
+                if let Some(description) = &change.overrules
+                    && !entry.history.undone().contains_key(&change.version)
+                {
+                    let version = change.version;
+                    let message = format!("Both sides of a network split changed {name}. {description}");
+                    let remedy = format!(
+                        "To bring back what lost, run `overlay table undo {name} {version}`, or repeat a removal."
+                    );
+                    raise(format!("{name}@{version}"), message, remedy);
+                }
+            }
+        }
+        node.problems().retain(ProblemKind::Merge, |subject| subjects.iter().any(|other| other == subject));
+    }
+
+    /// Reconciles every table that has several sides.
     pub async fn reconcile_all(&self) {
         let catalog = self.writer.current_catalog();
         self.failures.lock().retain(|name, _| catalog.is_in_conflict(name));
@@ -72,11 +111,17 @@ impl Reconciler {
             return Ok(());
         }
         let _guard = self.attempt_lock.lock().await;
+        // Merging readings can add site edits.
+        let edits = site_edits::table_name(&self.writer.current_catalog().network_name(name));
+        let _logged = self.attempt(&edits).await;
+        self.attempt(name).await
+    }
+
+    async fn attempt(&self, name: &str) -> Result<(), Failure> {
         let Some((sides, retry_delay)) = self.due_attempt(name)? else { return Ok(()) };
         self.commit(name).await.inspect_err(|failure| {
             if retry_delay == RETRY_DELAY_MIN {
-                let hint = "see `overlay table conflicts`";
-                tracing::warn!(table = name, error = %failure, hint, "cannot reconcile the sides of a network split");
+                tracing::warn!(table = name, error = %failure, "cannot merge the sides of a network split; retrying");
             }
             let failed = FailedAttempt { sides, failure: failure.clone(), failed_at: Instant::now(), retry_delay };
             self.failures.lock().insert(name.to_owned(), failed);
@@ -92,11 +137,7 @@ impl Reconciler {
         let sides = catalog.conflict(name, None).into_iter().flatten().map(|side| side.stamp.clone()).collect();
         match self.failures.lock().get(name).filter(|last| last.sides == sides) {
             Some(last) if last.failed_at.elapsed() < last.retry_delay => Err(last.failure.clone()),
-            Some(last) => {
-                let is_conflict = last.failure.reason == Some(Reason::TableConflict);
-                let delay_max = if is_conflict { RETRY_DELAY_MAX } else { TRANSIENT_RETRY_DELAY_MAX };
-                Ok(Some((sides, delay_max.min(2 * last.retry_delay))))
-            }
+            Some(last) => Ok(Some((sides, RETRY_DELAY_MAX.min(2 * last.retry_delay)))),
             None => Ok(Some((sides, RETRY_DELAY_MIN))),
         }
     }
@@ -105,20 +146,44 @@ impl Reconciler {
         let writer = &self.writer;
         let change = Change::automatic(writer, name, Target::Entry)?;
         let Some(transaction) = Transaction::begin(writer, change).await? else { return Ok(()) };
-        let Ok(mut sides) = transaction.catalog().conflict(name, None) else { return Ok(()) };
-        let side_count = sides.len();
-        remove_idle_sides(&mut sides);
-        let plan = if is_object_name(name) {
-            Plan::new(|catalog, author| catalog.resolve_object(name, author))
-        } else if sides.len() > 1 && sides.iter().any(|side| side.current().is_none()) {
-            let message = format!("table {name:?} was removed or renamed on one side, and changed on another");
-            return Err(writer.node.fail(Reason::TableConflict, message));
-        } else {
-            // Each side has reviewed its own changes.
-            plan_resolution(&transaction, None, false).await?.with_purpose(Purpose::CorrectRows)
-        };
+        let Ok(sides) = transaction.catalog().conflict(name, None) else { return Ok(()) };
+        if self.has_split_again(transaction.catalog(), name).await {
+            tracing::info!(table = name, "the other side of a network split is gone again; merging when it returns");
+            writer.node.membership.catalog().keep_own_sides(name);
+            return Ok(());
+        }
+        let sides = sides.len();
+        let plan = splits::plan(&transaction, None, false).await?;
         transaction.commit(plan).await?;
-        tracing::info!(table = name, sides = side_count, "reconciled the sides of a network split");
+        tracing::info!(table = name, sides, "reconciled the sides of a network split");
         Ok(())
     }
+
+    /// Returns whether this node has a side of a table, is alone, and lacks rows of another side.
+    async fn has_split_again(&self, catalog: &TableCatalog, name: &str) -> bool {
+        let TableWriter { node, logs, .. } = &*self.writer;
+        let (own, others): (Vec<&TableEntry>, Vec<&TableEntry>) =
+            catalog.entries(name).iter().map(Arc::as_ref).partition(|side| side.changed_by == *node.me());
+        let is_alone = node.membership.topology().members.keys().all(|id| id == node.me() || !logs.can_reach(id));
+        if own.is_empty() || !is_alone {
+            return false;
+        }
+        let known = ids(own.iter().flat_map(|side| side.current_partitions()));
+        for side in others {
+            if side.log.as_ref().is_some_and(|log| !log.nodes.contains(node.me())) {
+                return true;
+            }
+            for id in &ids(side.current_partitions()) - &known {
+                if self.writer.read(id).await.is_err() {
+                    return true;
+                }
+            }
+        }
+        false
+    }
+}
+
+/// Plans the end of a conflict that an operator has requested, which does not wait for unavailable rows.
+pub async fn plan_now<'a>(transaction: &Transaction<'a>, keep: Option<&str>) -> Result<Plan<'a>, Failure> {
+    splits::plan(transaction, keep, true).await
 }

@@ -162,6 +162,16 @@ impl<'a> Rewriter<'a> {
         Ok(partitions)
     }
 
+    /// Returns the rows of `partitions` that [`Self::subtract`] removes.
+    pub async fn intersect(
+        &self,
+        columns: &[usize],
+        partitions: &[TablePartition],
+        known: &[TablePartition],
+    ) -> Result<Vec<TablePartition>, Failure> {
+        self.subtract(columns, partitions, &self.subtract(columns, partitions, known).await?).await
+    }
+
     /// Upserts `incoming` into the partitions of its date. `untouched` are
     /// partitions that have none of its rows and are not absorbed, such as those that arrive together with it.
     pub async fn append(

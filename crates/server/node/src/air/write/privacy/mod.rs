@@ -9,6 +9,8 @@
 //!    of one publish no private site of the other.
 //! 4. If another column is declared as the site, the rows of private sites make their new sites private.
 //!
+//! After a network split, a site that one side has made private stays so, whatever status the other has given it.
+//!
 //! It reads only the partitions that differ, and only in tables that have a column of statuses.
 
 pub mod statuses;
@@ -39,6 +41,8 @@ pub enum Purpose<'a> {
     CorrectRows,
     /// Moves the rows of one table to another.
     Move { from: &'a str, to: &'a str },
+    /// Merges the sides of a network split, each of which has reviewed its own changes.
+    Merge,
     /// Keeps every status, and needs no review.
     KeepStatuses,
     /// Must not make any site public.
@@ -98,12 +102,14 @@ impl Review<'_> {
     /// Applies the first rule.
     async fn check_edits_kept(&self, network: &str) -> Result<(), Failure> {
         let is_in_conflict = self.before.is_in_conflict(self.table);
-        if matches!(self.purpose, Purpose::WriteRows | Purpose::CorrectRows) && !is_in_conflict {
+        if matches!(self.purpose, Purpose::WriteRows | Purpose::CorrectRows) {
             // No view would read the rows.
             self.before.check_not_added(network)?;
         }
         // A conflict must be resolvable even if its sides cannot be merged.
-        if self.purpose == Purpose::CorrectRows || (is_in_conflict && !self.is_published(network)) {
+        if matches!(self.purpose, Purpose::CorrectRows | Purpose::Merge)
+            || (is_in_conflict && !self.is_published(network))
+        {
             return Ok(());
         }
         let before = Sources::of(self.before, network).edits;
@@ -116,7 +122,7 @@ impl Review<'_> {
         let Some(StatusRow { site, .. }) = removed.difference(&kept).next() else { return Ok(()) };
         let table = self.table;
         let remedy = if is_in_conflict {
-            format!("resolve the conflict without --keep, or first run `overlay publish {network} --remove`")
+            format!("first run `overlay publish {network} --remove`")
         } else {
             format!("use `overlay site {network} SITE --status outdoor`, or DELETE with a WHERE clause")
         };
@@ -198,6 +204,22 @@ impl Review<'_> {
         Ok(private_edits(&rows))
     }
 
+    /// Returns the edits that keep private the sites that one side of the site edits of `network` has made so.
+    pub async fn edits_for_split(&self, network: &str) -> Result<RecordBatch, Failure> {
+        let sides = versions(self.before, self.table).into_iter();
+        let sides = Vec::from_iter(sides.map(|side| parts(side, StatusColumns::of_edits(&side.schema))));
+        let mut rows = BTreeSet::new();
+        for own in &sides {
+            for other in sides.iter().filter(|other| *other != own) {
+                let known = self.read(network, other.clone()).await?.private;
+                let new = &self.read(network, own.clone()).await?.private - &known;
+                let contested = self.contested(network, own.clone(), other.clone()).await?;
+                rows.extend(contested.into_iter().filter(|row| new.iter().any(|new| new.site == row.site)));
+            }
+        }
+        Ok(private_edits(&rows))
+    }
+
     /// Returns a new edit for each site that may be private in `own`, and that a row of `other` could publish.
     async fn contested(&self, network: &str, own: Parts, other: Parts) -> Result<BTreeSet<StatusRow>, Failure> {
         let mut contested = BTreeSet::new();
@@ -207,8 +229,9 @@ impl Review<'_> {
         }
         let statuses = self.read(network, own).await?;
         let private = statuses.possibly_private(self.now_us());
-        let edited_us = Some(self.now_us());
         for row in foreign.difference(&statuses.others).filter(|row| private.contains(&row.site)) {
+            // The other clock may be ahead.
+            let edited_us = Some(self.now_us()).max(row.edited_us.map(|edited_us| edited_us.saturating_add(1)));
             contested.insert(StatusRow { site: row.site.clone(), start_us: None, edited_us });
         }
         Ok(contested)
@@ -219,11 +242,11 @@ impl Review<'_> {
         let (old_name, new_name) = self.names();
         let network = self.after.network_name(new_name);
         let mut rows = BTreeSet::new();
-        for name in BTreeSet::from([old_name, new_name]) {
+        for entry in BTreeSet::from([old_name, new_name]).into_iter().flat_map(|name| self.before.entries(name)) {
             if let Some(version) = self.after.current_version(new_name)
                 && let Some(declaration) = &version.schema.declaration
                 && let Some(new) = SiteId::new(&declaration.site, &version.schema)
-                && let Some(old) = last_site(self.before, name).and_then(|site| SiteId::new(site, &version.schema))
+                && let Some(old) = last_site(entry).and_then(|site| SiteId::new(site, &version.schema))
                 && old != new
             {
                 let sites = self.new_private_ids(&network, version, old, new).await?;
@@ -332,8 +355,8 @@ fn parts(version: &TableVersion, columns: Option<StatusColumns>) -> Parts {
 }
 
 /// Returns the site of the latest declaration in the history of a table.
-fn last_site<'a>(catalog: &'a TableCatalog, name: &str) -> Option<&'a Term> {
-    catalog.latest(name)?.schemas().find_map(|schema| Some(&schema.declaration.as_ref()?.site))
+fn last_site(entry: &TableEntry) -> Option<&Term> {
+    entry.schemas().find_map(|schema| Some(&schema.declaration.as_ref()?.site))
 }
 
 /// Returns the `new` IDs of the rows whose `old` ID is one of `sites`.

@@ -363,7 +363,6 @@ async fn plan<'a>(
     }
     let is_deletion = matches!(effect, Effect::Delete | Effect::DeleteAll) && removed_rows > 0;
     write.forgets_sources = is_deletion;
-    write.removes_data = removed_rows > 0;
     let new = ids(write.partitions.iter().filter(|partition| version.find(partition).is_none()));
     let mut plan = Plan::new(move |catalog, author| catalog.write(table, write.clone(), author)).replicating(new);
     if *schema != version.schema {
