@@ -1,4 +1,4 @@
-//! Writes line protocol to up to five nodes under kills, splits, pauses, full disks, and torn or damaged logs.
+//! Writes line protocol to up to five nodes, and to pairs in both write modes, under kills, splits, pauses, full disks, and torn or damaged logs.
 //!
 //! Every result that is not marked as stale must have each value that was acknowledged before it, and each key once.
 //! The table must become readable again, unless every copy of a log was damaged.
@@ -37,29 +37,34 @@ struct Model {
 type SharedModel = Rc<RefCell<Model>>;
 
 /// Formats a value. The readings cross the start of a month, and some sensors have a further tag.
-fn line((sensor, number, field): Value, has_varying_tags: bool) -> String {
-    let tag = if has_varying_tags && sensor == 2 { ",kind=x" } else { "" };
+fn line((sensor, number, field): Value) -> String {
+    let tag = if sensor == 2 { ",kind=x" } else { "" };
     let value = if field == CORRECTION { number + CORRECTION_OFFSET } else { number };
     format!("t,sensor={sensor}{tag} {}={value}i {}\n", ["a", "b", "a"][field], START_S - 60 + number)
 }
 
-async fn write(model: SharedModel, hosts: &'static [&'static str], sensor: u64, mut rng: Rng) -> turmoil::Result {
-    // Two nodes both write during a split, and different changes of one row or schema would need an operator.
-    let has_one_writer = hosts.len() != 2;
+async fn write(
+    model: SharedModel,
+    hosts: &'static [&'static str],
+    sensor: u64,
+    has_one_writer: bool,
+    mut rng: Rng,
+) -> turmoil::Result {
     let mut numbers = 1..;
     while turmoil::elapsed() < FAULT_PERIOD {
         let mut values: Vec<Value> = numbers.by_ref().take(rng.usize(1..4)).map(|number| (sensor, number, 0)).collect();
-        if has_one_writer && rng.u8(..8) == 0 {
+        if rng.u8(..8) == 0 {
             values.push((sensor, rng.u64(1..numbers.start), 1));
         }
-        // The first write of a row that was not acknowledged may still follow its correction.
+        // The first write of a row that was not acknowledged may still follow its correction. With two writers,
+        // a correction on one side of a split may lose against the first write on the other.
         let earlier = rng.u64(1..numbers.start);
         if has_one_writer && rng.u8(..4) == 0 && model.borrow().acknowledged.contains(&(sensor, earlier, 0)) {
             values.push((sensor, earlier, CORRECTION));
         }
         model.borrow_mut().attempted.extend(&values);
-        let mut body: String = values.iter().map(|value| line(*value, has_one_writer)).collect();
-        if has_one_writer && rng.u8(..8) == 0 {
+        let mut body: String = values.iter().map(|value| line(*value)).collect();
+        if rng.u8(..8) == 0 {
             // The records of both tables share a sync.
             body += &format!("other,sensor={sensor} a=1i {}\n", START_S + numbers.start);
         }
@@ -185,11 +190,15 @@ fn damage_logs(cluster: &mut LiveCluster, hosts: &[&'static str], rng: &mut Rng,
 /// Runs one seed, and returns the number of acknowledged values.
 fn run_seed(seed: u64, hosts: &'static [&'static str], has_damage: bool) -> usize {
     let mut rng = Rng::with_seed(seed);
-    let mut cluster = LiveCluster::start(hosts, seed);
+    let has_one_writer = hosts.len() != 2 || seed % 8 >= 4;
+    let mode = if has_one_writer { "majority" } else { "available" };
+    let mut cluster = LiveCluster::start_with(hosts, seed, |config| config["write_mode"] = mode.into());
     cluster.write("a", &[("t,sensor=0 a=0i,b=0i", -60)]);
     let model = SharedModel::default();
     for sensor in 1..=3 {
-        cluster.sim.client(format!("sensor{sensor}"), write(Rc::clone(&model), hosts, sensor, rng.fork()));
+        cluster
+            .sim
+            .client(format!("sensor{sensor}"), write(Rc::clone(&model), hosts, sensor, has_one_writer, rng.fork()));
     }
     let new_client = client(&cluster.config, hosts);
     let reader_model = Rc::clone(&model);

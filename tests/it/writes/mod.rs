@@ -15,6 +15,7 @@
 //! - `replicas`: replication and repair.
 //! - `simulation`: writes under random faults, checked against a model. `simulated_table` provides its rows.
 //! - `departures`: splits at chosen moments of a node's removal, in the same simulation.
+//! - `pairs`: everything that two nodes store, under splits and kills, against a model of its own.
 //! - `majority_faults`: the same model on three nodes, under splits, power cuts, wrong clocks and disk faults.
 
 pub mod append_cost;
@@ -33,6 +34,7 @@ pub mod live_cluster;
 pub mod live_faults;
 pub mod majority_faults;
 pub mod merges;
+pub mod pairs;
 pub mod reload;
 pub mod replicas;
 pub mod retention;
