@@ -50,6 +50,7 @@ pub fn check_token(node: &NodeContext, caller: &Principal) -> Result<(), Failure
 }
 
 /// Fails if the caller may only append, and the table `name` would hide a view of another table or control its rows.
+/// Also fails for a caretaker if the table has sites, because only the token of a device is confined to one.
 pub fn check_views_unaffected(
     node: &NodeContext,
     catalog: &TableCatalog,
@@ -62,6 +63,9 @@ pub fn check_views_unaffected(
     let deny = |reason: String| Err(caller.deny(&format!("write to {name}, which {reason}")));
     // A table has several entries during a conflict.
     let schemas = |table: &str| catalog.entries(table).iter().filter_map(|entry| Some(&entry.current()?.schema));
+    if caller.role() == AccessRole::Caretaker && (schemas(name).any(has_views) || has_devices(node, name)) {
+        return deny("takes a caretaker's readings only from devices".to_owned());
+    }
     // Release 0.2.0 did not reserve this suffix, so such a table may have its writers already.
     let predates_view = name.ends_with("_annual") && catalog.current_version(name).is_some();
     if !predates_view && let Some(table) = owner(name) {
@@ -79,6 +83,11 @@ pub fn check_views_unaffected(
         }
     }
     Ok(())
+}
+
+fn has_devices(node: &NodeContext, table: &str) -> bool {
+    let tokens = node.membership.tokens().table().read().to_vec();
+    tokens.iter().flat_map(|token| &token.device).any(|grant| grant.table == table)
 }
 
 /// Like [`check_views_unaffected`], but also rejects a new table that would affect views which are declared later. Line

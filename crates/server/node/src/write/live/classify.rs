@@ -40,6 +40,8 @@ pub enum Access {
     Overwrite,
     /// Its token may only append.
     Append,
+    /// It is a caretaker's, and may not even add fields to a stored row.
+    Insert,
     /// It has waited on a paused node, and may be older than the stored values.
     Delayed,
     /// It is an upload, which is declined unless all its keys are new.
@@ -156,7 +158,7 @@ impl Decision {
                     None => ConflictRule::Protect(columns.collect()),
                 }
             }
-            Access::Upload => ConflictRule::NewKeysOnly,
+            Access::Insert | Access::Upload => ConflictRule::NewKeysOnly,
         }
     }
 
@@ -166,6 +168,7 @@ impl Decision {
             Access::Append => {
                 "an append token cannot change a stored value; use a token with the role write".to_owned()
             }
+            Access::Insert => "a line has the key of a stored row, which a caretaker cannot change".to_owned(),
             Access::Delayed => "the line waited on a paused node, and the row has other values; repeat it".to_owned(),
             Access::Overwrite | Access::Upload => self.rows.label_conflict(),
         };

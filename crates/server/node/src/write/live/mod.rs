@@ -192,6 +192,10 @@ impl LiveTables {
         let catalog = self.writer.current_catalog();
         let Some(version) = catalog.current_version(table) else { return Ok(RowOutcome::DECLINED) };
         let rows = self.in_microseconds(table, rows);
+        // One stored key rejects all of a caretaker's points.
+        if caller.role() == AccessRole::Caretaker {
+            return Ok(RowOutcome::DECLINED);
+        }
         let may_overwrite = caller.role() >= AccessRole::Write;
         if !caller.may_use(table) || !classify::can_combine(&version.schema, &rows, may_overwrite) {
             return Ok(RowOutcome::DECLINED);

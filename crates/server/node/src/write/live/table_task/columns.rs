@@ -3,7 +3,6 @@
 //! Either change closes the log, so all records of a log have one schema.
 
 use arrow::array::RecordBatch;
-use overlay_cluster::tokens::AccessRole;
 use overlay_core::TableSchema;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::{FailureKind, Reason};
@@ -77,7 +76,7 @@ impl TableTask {
                 queued.reply(Ok(RowOutcome::DECLINED));
                 continue;
             }
-            authorized.push((queued, caller.role() >= AccessRole::Write));
+            authorized.push((queued, caller.role()));
         }
         // The group was formed before the table had these columns.
         let mut cells = 0;

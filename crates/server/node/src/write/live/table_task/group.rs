@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use overlay_cluster::consensus::{Attempt, WriteMode};
 use overlay_cluster::tables::{ClosedLog, Retention, Stamp, TableVersion};
+use overlay_cluster::tokens::AccessRole;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::{TableSchema, site_edits};
@@ -64,10 +65,11 @@ pub(super) fn cost_cells(writes: &[(RowWrite, Access)]) -> usize {
     writes.iter().map(|(write, _)| REQUEST_COST_CELLS + cell_count(&write.rows)).sum()
 }
 
-pub(super) fn access((queued, may_overwrite): &Authorized) -> Access {
+pub(super) fn access((queued, role): &Authorized) -> Access {
     match &queued.write {
         RowWrite { upload_schema: Some(_), .. } => Access::Upload,
-        _ if !may_overwrite => Access::Append,
+        _ if *role == AccessRole::Caretaker => Access::Insert,
+        _ if *role < AccessRole::Write => Access::Append,
         RowWrite { last_change: Some(_), .. } => Access::Delayed,
         _ => Access::Overwrite,
     }

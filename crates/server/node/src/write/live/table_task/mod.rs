@@ -18,6 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use overlay_cluster::tables::{ClosedLog, Retention, TableCatalog, TableLog};
+use overlay_cluster::tokens::AccessRole;
 use overlay_core::api::failure::Failure;
 use overlay_core::{NodeId, TableSchema, Team};
 use overlay_runtime::periodic;
@@ -41,8 +42,8 @@ const IDLE_TIME_MAX: Duration = Duration::from_secs(600);
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 const OPERATION: &str = "rows are written";
 
-/// A queued write, and whether its sender may change stored values.
-type Authorized = (QueuedWrite, bool);
+/// A queued write, and the role of its sender.
+type Authorized = (QueuedWrite, AccessRole);
 
 pub struct TableTask {
     writer: Arc<TableWriter>,

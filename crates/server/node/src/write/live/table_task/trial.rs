@@ -75,7 +75,7 @@ impl TableTask {
 
 /// Returns a request without its rejected rows, or replies to it if it would write nothing.
 fn keep_accepted((request, decision): (Authorized, Decision)) -> Option<Authorized> {
-    let (mut queued, may_overwrite) = request;
+    let (mut queued, role) = request;
     let Decision { outcome, failure, rows, .. } = decision;
     let rejected_count: usize = outcome.rejected.iter().map(|group| group.rows.len()).sum();
     if rows.positions.is_empty() || rejected_count == queued.write.rows.num_rows() {
@@ -85,5 +85,5 @@ fn keep_accepted((request, decision): (Authorized, Decision)) -> Option<Authoriz
     if let Some((rows, screening)) = remove_rejected(&queued.write.rows, outcome.rejected) {
         queued.keep(rows, screening);
     }
-    Some((queued, may_overwrite))
+    Some((queued, role))
 }
