@@ -40,7 +40,10 @@ test("two volunteers run a network without a terminal", ({ page: owner, browser,
     await publish(owner, caretaker, cluster.url);
     await remedyFaults(caretaker, cluster);
     await placeSensor(caretaker);
-    await editAlerts(caretaker, webhook, messages);
+    // Only the owner may give an address on the node's own host.
+    await addAlert(owner, "Smoke warning", "The AQI is high", webhook);
+    await addAlert(caretaker, "Stuck sensors", "A value is stuck", "maria@example.org");
+    await editAlert(caretaker, messages);
     await calibrate(caretaker, cluster);
     await getReport(caretaker);
 
@@ -174,18 +177,16 @@ async function placeSensor(page: Page) {
   await inspect(page, "sites");
 }
 
-async function editAlerts(page: Page, webhook: string, messages: string[]) {
+async function addAlert(page: Page, name: string, condition: string, destination: string) {
   await go(page, "Alerts");
-  for (const [name, condition, destination] of [
-    ["Smoke warning", "The AQI is high", webhook],
-    ["Stuck sensors", "A value is stuck", "maria@example.org"],
-  ] as const) {
-    await button(page, "Add an alert").click();
-    await page.getByLabel("Name").fill(name);
-    await select(page, "Fire when").selectOption(condition);
-    await page.getByLabel("Send to").fill(destination);
-    await submit(page, "Add");
-  }
+  await button(page, "Add an alert").click();
+  await page.getByLabel("Name").fill(name);
+  await select(page, "Fire when").selectOption(condition);
+  await page.getByLabel("Send to").fill(destination);
+  await submit(page, "Add");
+}
+
+async function editAlert(page: Page, messages: string[]) {
   await expect(region(page, "Alert Stuck sensors")).toContainText("@example.org");
   await button(page, "Edit Smoke warning").click();
   await expect(page.getByLabel("Lowest index")).toHaveValue("151");

@@ -8,7 +8,7 @@
 //! | Protocol | [`wire`] (generated), `convert`, `grpc_status`, `codec`, `chunk_batch`, [`chunk_message`] |
 //! | Services and clients | [`services`], [`node_connection`], [`tables`], [`objects`], [`devices`], [`members`] |
 //! | Connections | [`connector`], [`listener`], [`tls`], [`public_tls`], [`channel`], [`unix_sockets`], [`datagrams`], `coalescing` |
-//! | Access control | [`access_policy`], [`access_control`], [`principal`], `cross_site` |
+//! | Access control | [`access_policy`], [`access_control`], [`principal`], [`public_hosts`], `cross_site` |
 //! | Credentials | [`credential`], [`cluster_key`], [`authentication`] |
 //! | Limits | [`connection_limiter`], `call_tracking`, `request_buffers`, `response_buffers` |
 //! | Writes over HTTP | [`lines`], [`received_writes`], [`refusals`] |
@@ -55,6 +55,7 @@ pub mod node_connection;
 pub mod objects;
 pub mod people;
 pub mod principal;
+pub mod public_hosts;
 pub mod public_tls;
 pub mod received_writes;
 pub mod refusals;

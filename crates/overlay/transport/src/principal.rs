@@ -86,6 +86,12 @@ impl Principal {
         self.role().satisfies(AccessRole::Caretaker) && !self.is_restricted()
     }
 
+    /// Returns the name under which a caretaker owns devices: that of the person, or else that of the token.
+    pub fn caretaker_name(&self) -> Option<&str> {
+        let token = self.token().filter(|token| token.role == AccessRole::Caretaker)?;
+        Some(token.person_name().unwrap_or(&token.name))
+    }
+
     /// Fails with `FORBIDDEN`, and logs that, unless the principal may read rows.
     pub fn check_read(&self) -> Result<(), Failure> {
         if self.may_read() { Ok(()) } else { Err(self.deny("read")) }

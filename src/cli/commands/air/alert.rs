@@ -74,7 +74,7 @@ pub struct AddArgs {
     /// Report no data if a table has no row from this period; 0s turns the check off [default: 1h]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     stale_after: Option<u32>,
-    /// Post one message to this address when instances start or end; needs the role caretaker or admin
+    /// Post one message to this address when instances start or end; needs the role caretaker, or admin if it is local
     #[arg(long, value_name = "URL")]
     webhook: Option<String>,
     /// Mail that message to these addresses, separated by commas; `overlay notify set` names the mail server

@@ -384,6 +384,7 @@ mod tests {
             template,
             check: None,
             webhook: None,
+            is_public_only: false,
             team: None,
         }
     }

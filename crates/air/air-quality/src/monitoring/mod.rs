@@ -349,6 +349,7 @@ mod tests {
             template: Some(template),
             check: None,
             webhook: None,
+            is_public_only: false,
             team: None,
         };
         let (sql, check) = alert_statements("air", template, 3600).unwrap();

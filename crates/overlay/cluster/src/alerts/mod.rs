@@ -62,6 +62,9 @@ pub struct AlertRule {
     pub check: Option<String>,
     /// The destination: the URL of a webhook, or `mailto:` and addresses. Responses have only a part of it.
     pub webhook: Option<String>,
+    /// Whether a caretaker has set `webhook`, which must then not lead to the node's own host or network.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_public_only: bool,
     /// The team that is billed.
     pub team: Option<Team>,
 }

@@ -27,6 +27,7 @@ impl Leader {
             template,
             check: None,
             webhook: Some("http://127.0.0.1/".to_owned()),
+            is_public_only: false,
             team: None,
         };
         Leader::of(Alert::new(rule))

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use url::Url;
 
 use super::mail::{MASK, MailServer, Mailer, recipients};
-use crate::http_client::{client_builder, describe};
+use crate::http_client::{client_builder, describe, public_client};
 
 /// Starts a destination that consists of e-mail addresses.
 pub const MAILTO: &str = "mailto:";
@@ -28,6 +28,8 @@ pub struct Message {
     /// The name of the array in `fields` that is emptied if the body is too large.
     pub details_field: &'static str,
     pub is_test: bool,
+    /// Whether it must not be posted to the node's own host or network.
+    pub is_public_only: bool,
 }
 
 /// The clients for one version of the settings.
@@ -50,21 +52,22 @@ impl Channels {
 
     /// Sends a message once, and describes the response or the failure.
     pub async fn send(&self, destination: &str, message: &Message) -> Result<String, String> {
-        let Message { id, text, fields, details_field, is_test } = message;
+        let Message { id, text, fields, details_field, is_test, is_public_only } = message;
         if let Some(addresses) = destination.strip_prefix(MAILTO) {
             let mailer = self.mailer.as_ref().map_err(String::clone)?;
             return mailer.send(addresses, id, text, *is_test).await;
         }
+        let client = if *is_public_only { public_client(destination, TIMEOUT).await? } else { self.http()? };
         let mut body = fields.clone();
         body["id"] = json!(id);
         body["text"] = json!(text);
         body["omitted"] = json!(0);
-        let mut status = self.post(destination, id, &body).await?;
+        let mut status = Self::post(&client, destination, id, &body).await?;
         // A receiver such as ntfy limits the whole body, and would refuse this one for a day while later ones wait.
         if status == StatusCode::PAYLOAD_TOO_LARGE {
             body["omitted"] = json!(fields[*details_field].as_array().map_or(0, Vec::len));
             body[*details_field] = json!([]);
-            status = self.post(destination, id, &body).await?;
+            status = Self::post(&client, destination, id, &body).await?;
         }
         describe_status(status)
     }
@@ -75,8 +78,8 @@ impl Channels {
         describe_status(request.send().await.map_err(describe)?.status())
     }
 
-    async fn post(&self, url: &str, id: &str, body: &Value) -> Result<StatusCode, String> {
-        let request = self.http()?.post(url).header("content-type", "application/json");
+    async fn post(client: &Client, url: &str, id: &str, body: &Value) -> Result<StatusCode, String> {
+        let request = client.post(url).header("content-type", "application/json");
         let request = request.header("idempotency-key", id).body(body.to_string());
         Ok(request.send().await.map_err(describe)?.status())
     }

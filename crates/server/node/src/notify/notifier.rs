@@ -236,7 +236,7 @@ impl Notifier {
         let at = now.as_millis() as u64;
         // A receiver that was written for alerts expects `instances`.
         let fields = json!({ "node": self.id, "status": status, "at": at, "problems": reports, "instances": [] });
-        Message { id, text, fields, details_field: "problems", is_test }
+        Message { id, text, fields, details_field: "problems", is_test, is_public_only: false }
     }
 }
 

@@ -41,8 +41,14 @@ pub fn is_connection_from_same_user(from: SocketAddr, port: u16) -> bool {
 
 /// Returns the address from which this machine reaches other networks, if it has a default route.
 pub fn network_address() -> Option<IpAddr> {
-    let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
-    // Connecting a UDP socket selects a route and sends nothing. The address is reserved for documentation.
-    socket.connect((Ipv4Addr::new(203, 0, 113, 1), 9)).ok()?;
+    // The address is reserved for documentation.
+    source_address(Ipv4Addr::new(203, 0, 113, 1).into())
+}
+
+/// Returns the address from which this machine reaches `destination`, if it has a route.
+pub fn source_address(destination: IpAddr) -> Option<IpAddr> {
+    let socket = UdpSocket::bind(if destination.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" }).ok()?;
+    // Connecting a UDP socket selects a route and sends nothing.
+    socket.connect((destination, 9)).ok()?;
     socket.local_addr().ok().map(|address| address.ip())
 }

@@ -20,7 +20,7 @@ use overlay_transport::principal::Principal;
 use super::alerts::Alerts;
 use super::devices::DeviceManager;
 use crate::notify::channels::{check_destination, web_origin};
-use crate::services::objects::checks::{TEXT_BYTES_MAX, check_length, check_name, invalid, require};
+use crate::services::objects::checks::{TEXT_BYTES_MAX, check_length, check_name, check_reach, invalid, require};
 use crate::write::entry::objects::update_object;
 use crate::write::writer::TableWriter;
 
@@ -57,8 +57,9 @@ impl AirManager {
         check_name(name)?;
         let role = if caller.may_tend() { AccessRole::Caretaker } else { AccessRole::Write };
         require(caller, role, &format!("change the alert {name}"))?;
-        if new.as_ref().is_some_and(|new| new.webhook.is_some()) {
+        if let Some(webhook) = new.as_ref().and_then(|new| new.webhook.as_ref()) {
             require(caller, AccessRole::Caretaker, &format!("set the webhook of {name}"))?;
+            check_reach(caller, webhook).await?;
         }
         let keeps_webhook = new.as_ref().is_some_and(|new| new.keeps_webhook);
         let rule = new.map(|new| self.rule(name, new, caller)).transpose()?;
@@ -83,6 +84,7 @@ impl AirManager {
                 (Some(mut alert), Some(mut rule)) => {
                     if keeps_webhook {
                         rule.webhook.clone_from(&alert.rule.webhook);
+                        rule.is_public_only = alert.rule.is_public_only;
                     }
                     let pages = self.alerts.pages(&rule);
                     if rule.webhook != alert.rule.webhook {
@@ -150,6 +152,7 @@ impl AirManager {
             stale_after_s,
             is_template: template.is_some(),
             template,
+            is_public_only: new.webhook.is_some() && caller.caretaker_name().is_some(),
             webhook: new.webhook,
             team: caller.billed_team(None),
         })

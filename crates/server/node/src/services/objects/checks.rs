@@ -1,10 +1,14 @@
 //! The checks that the requests for all kinds of objects share.
 
+use std::io::ErrorKind;
+
 use overlay_cluster::tokens::AccessRole;
 use overlay_config::is_table_name;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_transport::principal::Principal;
+use overlay_transport::public_hosts::resolve_public;
+use url::Url;
 
 /// The maximum length of a name, which is 63 with the prefix of its entry.
 const NAME_BYTES_MAX: usize = 48;
@@ -20,6 +24,20 @@ pub(crate) fn require(caller: &Principal, role: AccessRole, action: &str) -> Res
         return Err(caller.deny(action));
     }
     caller.audit(action);
+    Ok(())
+}
+
+/// Fails if a caretaker gives a URL on the node's own host or network. A name that cannot be resolved now passes,
+/// because each connection is checked again.
+pub(crate) async fn check_reach(caller: &Principal, url: &str) -> Result<(), Failure> {
+    if caller.caretaker_name().is_some()
+        && let Ok(url) = Url::parse(url)
+        && let Some(host) = url.host_str()
+        && let Err(error) = resolve_public(host, 0).await
+        && error.kind() == ErrorKind::PermissionDenied
+    {
+        return Err(Failure::new(Reason::Forbidden, error.to_string()));
+    }
     Ok(())
 }
 
