@@ -39,6 +39,9 @@ pub struct Subscription {
     pub topic: String,
     /// The messages are written as the valid token of this name.
     pub token_name: String,
+    /// Whether a caretaker has set `url`, which must then not lead to the node's own host or network.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_public_only: bool,
 }
 
 impl Object for Subscription {

@@ -72,7 +72,7 @@ pub struct AddArgs {
     /// The status of the site; only outdoor sites are published
     #[arg(long, value_parser = STATUSES)]
     status: Option<String>,
-    /// Take the sites from the messages, for a source that forwards many sensors
+    /// Take the sites from the messages, for a source that forwards many sensors; needs the role admin
     #[arg(long, conflicts_with_all = ["position", "status"])]
     gateway: bool,
     /// Subscribe to this MQTT broker, such as mqtt://USER:PASSWORD@HOST or mqtts://HOST:8883

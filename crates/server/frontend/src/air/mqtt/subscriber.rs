@@ -11,6 +11,7 @@ use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::{FailureKind, Reason};
 use overlay_transport::connector::{Connection, Connector, Tcp};
 use overlay_transport::principal::Principal;
+use overlay_transport::public_hosts::resolve_public;
 use overlay_transport::refusals::Sender;
 use overlay_transport::tls::TlsClient;
 use percent_encoding::percent_decode_str;
@@ -57,7 +58,7 @@ pub async fn end_session(intake: &Intake, subscription: &Subscription) -> Result
     let tokens = tokens_of(intake, subscription);
     let Some(oldest) = tokens.first() else { return Ok(()) };
     let request = Connect { clean_session: true, ..connect_request(subscription, oldest) };
-    let (mut link, _) = connect(&subscription.url, request).await?;
+    let (mut link, _) = connect(subscription, request).await?;
     link.queue(&Packet::Disconnect);
     link.close().await;
     Ok(())
@@ -75,7 +76,7 @@ async fn receive(
         return Err(Failure::new(Reason::AccessToken, "the device has no valid token; remove it, and add it again"));
     };
     source.caller = Principal::Token(token.clone());
-    let (mut link, is_resumed) = connect(&subscription.url, connect_request(subscription, &tokens[0])).await?;
+    let (mut link, is_resumed) = connect(subscription, connect_request(subscription, &tokens[0])).await?;
     backlog.connect(is_resumed, Instant::now());
     // Even a resumed session may lack the filter, if its first connection ended early.
     link.queue(&Packet::Subscribe(Subscribe { pkid: 1, ..Subscribe::new(&subscription.topic, QoS::AtLeastOnce) }));
@@ -101,14 +102,14 @@ fn connect_request(subscription: &Subscription, oldest: &AccessToken) -> Connect
     Connect { keep_alive: KEEP_ALIVE_S, clean_session: false, ..Connect::new(format!("overlay{id:016x}")) }
 }
 
-/// Sends `request` with the credentials of `url`, and waits until the broker has accepted it. Also returns whether
+/// Sends `request` with the subscription's credentials, and waits until the broker has accepted it. Also returns whether
 /// the broker has resumed a session.
-async fn connect(url: &str, mut request: Connect) -> Result<(Link, bool), Failure> {
-    let url = Url::parse(url).map_err(|error| unavailable(format!("its URL is invalid: {error}")))?;
+async fn connect(subscription: &Subscription, mut request: Connect) -> Result<(Link, bool), Failure> {
+    let url = Url::parse(&subscription.url).map_err(|error| unavailable(format!("its URL is invalid: {error}")))?;
     let decode = |text: &str| percent_decode_str(text).decode_utf8_lossy().into_owned();
     request.login = Some(Login::new(decode(url.username()), decode(url.password().unwrap_or_default())));
     let handshake = async {
-        let mut link = Link::new(dial(&url).await?);
+        let mut link = Link::new(dial(&url, subscription.is_public_only).await?);
         link.queue(&Packet::Connect(request));
         let mut frame = link.first_frame().await?;
         let Packet::ConnAck(ack) = Packet::read(&mut frame, usize::MAX).map_err(malformed)? else {
@@ -126,10 +127,19 @@ async fn connect(url: &str, mut request: Connect) -> Result<(Link, bool), Failur
     outcome.map_err(|_| unavailable(format!("the broker did not respond within {} s", CONNECT_TIMEOUT.as_secs())))?
 }
 
-async fn dial(url: &Url) -> Result<Connection, Failure> {
+async fn dial(url: &Url, is_public_only: bool) -> Result<Connection, Failure> {
     let uses_tls = url.scheme() == "mqtts";
     let default_port = if uses_tls { 8883 } else { 1883 };
-    let address = format!("{}:{}", url.host_str().unwrap_or_default(), url.port().unwrap_or(default_port));
+    let host = url.host_str().unwrap_or_default();
+    let port = url.port().unwrap_or(default_port);
+    let mut address = format!("{host}:{port}");
+    if is_public_only {
+        let checked = resolve_public(host, port).await.map_err(|error| unavailable(error.to_string()))?;
+        // TLS needs the name. If that leads elsewhere by now, the server gets only a handshake that it cannot complete.
+        if !uses_tls {
+            address = checked.first().map(ToString::to_string).unwrap_or_default();
+        }
+    }
     let connecting = if uses_tls {
         let client = TlsClient::new(None).map_err(|error| unavailable(error.to_string()))?;
         client.without_alpn().connect(address.clone())
@@ -141,4 +151,17 @@ async fn dial(url: &Url) -> Result<Connection, Failure> {
 
 fn unavailable(message: impl Into<String>) -> Failure {
     Failure::without_reason(FailureKind::Unavailable, message)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn only_an_administrators_subscription_reaches_the_own_host() {
+        let broker = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = Url::parse(&format!("mqtt://localhost:{}", broker.local_addr().unwrap().port())).unwrap();
+        assert!(dial(&url, true).await.is_err());
+        assert!(dial(&url, false).await.is_ok());
+    }
 }

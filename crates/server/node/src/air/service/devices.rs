@@ -2,11 +2,14 @@
 //!
 //! A device is its token. Adding one creates the token last and removing one revokes it first, so a request that fails
 //! midway lets nothing write, and can be repeated.
+//!
+//! Invariant: a device that a caretaker adds has one site, which had no readings of others, and a mapping of its own.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use overlay_air_quality::operations::cluster::Cluster;
 use overlay_air_quality::operations::error::OperationError;
 use overlay_air_quality::operations::site::{Edit, parse_position};
 use overlay_air_quality::reserved_names::owner;
@@ -17,7 +20,9 @@ use overlay_config::is_name;
 use overlay_core::Team;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::table_scope::TableScope;
-use overlay_devices::Mapping;
+use overlay_core::quote::{identifier, literal};
+use overlay_devices::declare::undeclared_column;
+use overlay_devices::{Mapping, SITE_TAG};
 use overlay_host::os;
 use overlay_transport::credential::{Credential, DEVICE_TOKEN_DIGITS, TOKEN_PREFIX, token_hash};
 use overlay_transport::devices::{DeviceKind, DeviceReply, DeviceRequest, DeviceStatus, KeyAssignment, NewDevice};
@@ -31,7 +36,7 @@ use super::operations::{Leader, NodeCluster};
 use crate::air::write::device_records::device_id;
 use crate::air::write::instruments::InstrumentCache;
 use crate::members::token_requests;
-use crate::services::objects::checks::{TEXT_BYTES_MAX, check_length, invalid, require};
+use crate::services::objects::checks::{TEXT_BYTES_MAX, check_length, check_reach, invalid, require};
 use crate::write::check_table_name;
 use crate::write::entry::objects::update_object;
 use crate::write::permissions::check_token;
@@ -117,23 +122,39 @@ impl DeviceManager {
 
     async fn add(&self, name: &str, new: &NewDevice, digits: &str, caller: &Principal) -> Result<DeviceReply, Failure> {
         let node = &self.writer.node;
+        let secret = format!("{TOKEN_PREFIX}{digits:.DEVICE_TOKEN_DIGITS$}");
+        Credential::token(&secret).ok_or_else(|| invalid("the request has no random digits for the token"))?;
+        let hash = token_hash(&secret);
+        let is_rival = |other: &AccessToken| other.hash != hash && object_name(&other.name) == object_name(name);
+        let rival = self.valid_tokens().into_iter().find(is_rival);
+        let caretaker = match &rival {
+            Some(rival) => self.check_own(rival, caller).map_err(|_| name_in_use(rival))?,
+            None => caller.caretaker_name().map(str::to_owned),
+        };
         let own_mapping = new.mapping.as_deref().map(parse_mapping).transpose()?;
-        let kind = own_mapping.as_ref().map_or_else(|| new.kind.clone(), |mapping| object_name(&mapping.name));
+        let kind = match &own_mapping {
+            Some(mapping) => stored_name(mapping, name, caretaker.is_some())?,
+            None => new.kind.clone(),
+        };
         if own_mapping.is_none() && kinds().iter().all(|known| known.name != kind) {
             let names = Vec::from_iter(kinds().into_iter().map(|known| known.name)).join(", ");
             return Err(invalid(format!("unknown kind \"{kind:.64}\"; use a mapping file, or one of {names}")));
         }
         let mapping = own_mapping.as_ref().or(Mapping::shipped(&kind).map(Arc::as_ref));
-        let subscription = subscription(name, new, mapping)?;
+        let subscription = subscription(name, new, mapping, caretaker.is_some())?;
         let has_wildcard = subscription.as_ref().is_some_and(|subscription| subscription.topic.contains(['+', '#']));
         let requested = grant(name, new, kind, has_wildcard)?;
         let grant = DeviceGrant { table: self.destination(&requested, mapping, caller)?, ..requested.clone() };
         let network = node.membership.catalog().current().network_name(&requested.table);
-        let secret = format!("{TOKEN_PREFIX}{digits:.DEVICE_TOKEN_DIGITS$}");
-        Credential::token(&secret).ok_or_else(|| invalid("the request has no random digits for the token"))?;
+        if let Some(caretaker) = caller.caretaker_name() {
+            self.check_confined(&grant, mapping, &network, caretaker, caller).await?;
+        }
+        if let Some(url) = &new.broker {
+            check_reach(caller, url).await?;
+        }
         let token = AccessToken {
             is_revoked: false,
-            hash: token_hash(&secret),
+            hash,
             name: name.to_owned(),
             team: self.team(new.team.as_deref())?,
             role: AccessRole::Append,
@@ -145,14 +166,16 @@ impl DeviceManager {
             is_for_sensors: false,
         };
         let stored = new.mapping.clone().map(|toml| StoredMapping { toml });
-        let is_rival = |other: &AccessToken| other.hash != token.hash && object_name(&other.name) == object_name(name);
-        if let Some(rival) = self.valid_tokens().into_iter().find(is_rival) {
-            let current: Option<StoredMapping> = node.membership.catalog().current().object(grant.kind());
-            if stored.is_none() || stored == current || rival.device != token.device {
-                return Err(invalid(format!("a device or token named {} exists; use another name", rival.name)));
+        let is_new_mapping = stored.is_some() && stored != node.membership.catalog().current().object(grant.kind());
+        let warning = if is_new_mapping { self.check_other_users(name, &grant, caller)? } else { None };
+        if let Some(rival) = rival {
+            if !is_new_mapping || rival.device != token.device {
+                return Err(name_in_use(&rival));
             }
             self.store(grant.kind(), stored, caller).await?;
-            let notes = vec![format!("replaced only the mapping {}; {name} keeps its token and site", grant.kind())];
+            let mut notes =
+                vec![format!("replaced only the mapping {}; {name} keeps its token and site", grant.kind())];
+            notes.extend(warning);
             return Ok(DeviceReply { notes, ..DeviceReply::default() });
         }
         let subscriptions: Vec<Subscription> = node.membership.catalog().current().objects();
@@ -161,10 +184,11 @@ impl DeviceManager {
             return Err(invalid(format!("{SUBSCRIPTIONS_MAX} subscriptions are the limit; remove one")));
         }
 
+        let instruments = self.instruments_of(&grant.table, caller);
         if let Some(site) = &grant.site {
             self.add_site(&network, site, new, caller).await?;
+            instruments.set_caretaker(site, caretaker).await?;
         }
-        let instruments = self.instruments_of(&grant.table, caller);
         instruments.place(&token, new.status.as_deref()).await?;
         if grant.table != requested.table {
             instruments.make_companion().await?;
@@ -176,6 +200,7 @@ impl DeviceManager {
         token_requests::create(node, token).await?;
 
         let mut notes = vec![site_note(name, &grant, new, mapping)];
+        notes.extend(warning);
         if grant.table != requested.table {
             let [asked, chosen] = [&requested.table, &grant.table];
             notes.push(format!("{asked} has other columns, so the views of {network} read {chosen} too"));
@@ -193,6 +218,82 @@ impl DeviceManager {
             }
         };
         Ok(DeviceReply { settings, notes, ..DeviceReply::default() })
+    }
+
+    /// Returns the caretaker who has added the device of a token. Fails if the caller is another caretaker.
+    fn check_own(&self, token: &AccessToken, caller: &Principal) -> Result<Option<String>, Failure> {
+        let owner = match &token.device {
+            Some(DeviceGrant { table, site: Some(site), .. }) => self.instruments_of(table, caller).caretaker(site),
+            _ => None,
+        };
+        if caller.caretaker_name().is_some() && caller.caretaker_name() != owner.as_deref() {
+            return Err(caller.deny(&format!("change {}, which someone else has added", token.name)));
+        }
+        Ok(owner)
+    }
+
+    /// Fails if the new device of a caretaker could write the site of someone else, or give their numbers a meaning.
+    async fn check_confined(
+        &self,
+        grant: &DeviceGrant,
+        mapping: Option<&Mapping>,
+        network: &str,
+        caretaker: &str,
+        caller: &Principal,
+    ) -> Result<(), Failure> {
+        let table = &grant.table;
+        let site = grant.site.as_ref().ok_or_else(|| caller.deny("add a gateway, which can write any site"))?;
+        let instruments = self.instruments_of(table, caller);
+        let mut sources = Vec::new();
+        if let Some(schema) = instruments.schema() {
+            if let Some(column) = mapping.and_then(|mapping| undeclared_column(&schema, &mapping.columns)) {
+                return Err(caller.deny(&format!("give the stored column {column} a meaning")));
+            }
+            match schema.columns.iter().position(|column| column.name == SITE_TAG) {
+                Some(index) if schema.series_key.contains(&index) => sources.push((table.clone(), SITE_TAG)),
+                Some(_) => return Err(caller.deny(&format!("add a device to {table}, whose key lacks {SITE_TAG}"))),
+                None => {}
+            }
+        }
+        if instruments.caretaker(site).as_deref() == Some(caretaker) {
+            return Ok(());
+        }
+        // Equal IDs in the tables of a network are one site.
+        if self.instruments_of(network, caller).has_views() {
+            sources.push((format!("{network}_sites"), "site_id"));
+        }
+        let cluster = NodeCluster::new(&self.writer, &self.queries, caller, Leader::Unused);
+        for (source, column) in sources {
+            let sql = format!("SELECT 1 FROM {} WHERE {column}::text = {} LIMIT 1", identifier(&source), literal(site));
+            if cluster.query(sql).await?.iter().any(|batch| batch.num_rows() > 0) {
+                return Err(invalid(format!("the site {site} has the readings of someone else; use another name")));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns a warning if other devices use the mapping that the device `name` replaces. Fails then for a caretaker.
+    fn check_other_users(
+        &self,
+        name: &str,
+        grant: &DeviceGrant,
+        caller: &Principal,
+    ) -> Result<Option<String>, Failure> {
+        let mut others = Vec::new();
+        for token in self.valid_tokens() {
+            if token.name != name && token.device.is_some_and(|other| other.mapping == grant.mapping) {
+                others.push(token.name);
+            }
+        }
+        if others.is_empty() {
+            return Ok(None);
+        }
+        others.sort();
+        let change = format!("the mapping {} of {}", grant.kind(), others.join(", "));
+        if caller.caretaker_name().is_some() {
+            return Err(caller.deny(&format!("replace {change}")));
+        }
+        Ok(Some(format!("warning: this also replaced {change}; to keep mappings apart, change the name in the file")))
     }
 
     /// Returns the table for a new device. Fails if there is none, or if its mapping would redefine a column there.
@@ -259,6 +360,9 @@ impl DeviceManager {
         let node = &self.writer.node;
         let mut named = token_requests::list(node).await?;
         named.retain(|token| token.name == name);
+        for token in named.iter().filter(|token| !token.is_revoked) {
+            self.check_own(token, caller)?;
+        }
         let is_other = |token: &AccessToken| token.device.is_none() && !token.is_revoked;
         let subscription: Option<Subscription> = node.membership.catalog().current().object(&object_name(name));
         let is_subscribed = subscription.is_some_and(|subscription| subscription.token_name == name);
@@ -315,6 +419,10 @@ fn kinds() -> Vec<DeviceKind> {
     kinds
 }
 
+fn name_in_use(token: &AccessToken) -> Failure {
+    invalid(format!("a device or token named {} exists; use another name", token.name))
+}
+
 fn no_device(name: &str) -> Failure {
     invalid(format!("no device is named {name}; see `overlay device list`"))
 }
@@ -331,14 +439,29 @@ fn object_name(name: &str) -> String {
 
 fn parse_mapping(toml: &str) -> Result<Mapping, Failure> {
     let mapping = Mapping::parse(toml).map_err(|error| invalid(format!("invalid mapping: {error}")))?;
-    let name = object_name(checked_name(&mapping.name)?);
-    if kinds().iter().any(|kind| object_name(&kind.name) == name) {
-        return Err(invalid(format!("the mapping {} is built in; change the name in your file", mapping.name)));
-    }
+    checked_name(&mapping.name)?;
     Ok(mapping)
 }
 
-fn subscription(name: &str, new: &NewDevice, mapping: Option<&Mapping>) -> Result<Option<Subscription>, Failure> {
+/// Returns the name of the object for the mapping of a device. Only the devices of administrators share theirs.
+fn stored_name(mapping: &Mapping, device: &str, has_caretaker: bool) -> Result<String, Failure> {
+    let name = object_name(&mapping.name);
+    if has_caretaker {
+        // An entry of the catalog leaves 47 characters, and the name of a device has up to 32.
+        return Ok(format!("{name:.11}_of_{}", object_name(device)));
+    }
+    if kinds().iter().any(|kind| object_name(&kind.name) == name) {
+        return Err(invalid(format!("the mapping {} is built in; change the name in your file", mapping.name)));
+    }
+    Ok(name)
+}
+
+fn subscription(
+    name: &str,
+    new: &NewDevice,
+    mapping: Option<&Mapping>,
+    is_public_only: bool,
+) -> Result<Option<Subscription>, Failure> {
     let Some(url) = &new.broker else {
         return if new.topic.is_some() { Err(invalid("a topic needs a broker")) } else { Ok(None) };
     };
@@ -357,7 +480,13 @@ fn subscription(name: &str, new: &NewDevice, mapping: Option<&Mapping>) -> Resul
         return Err(invalid(format!("invalid topic {topic:?}: + must be a whole level, and # the last one")));
     }
     let topic = topic.to_owned();
-    Ok(Some(Subscription { name: object_name(name), url: url.clone(), topic, token_name: name.to_owned() }))
+    Ok(Some(Subscription {
+        name: object_name(name),
+        url: url.clone(),
+        topic,
+        token_name: name.to_owned(),
+        is_public_only,
+    }))
 }
 
 /// Returns the grant of a new device. A topic with a wildcard implies a gateway, unless the user describes one site.

@@ -108,6 +108,21 @@ impl TableInstruments<'_> {
         self.store(stored).await
     }
 
+    /// Returns the caretaker to whom a site belongs.
+    pub fn caretaker(&self, site: &str) -> Option<String> {
+        self.stored().caretakers.remove(site)
+    }
+
+    /// Gives a site to a caretaker, or to the administrators.
+    pub async fn set_caretaker(&self, site: &str, caretaker: Option<String>) -> Result<(), Failure> {
+        let mut stored = self.stored();
+        match caretaker {
+            Some(caretaker) => stored.caretakers.insert(site.to_owned(), caretaker),
+            None => stored.caretakers.remove(site),
+        };
+        self.store(stored).await
+    }
+
     /// Removes the instruments of all devices but these.
     pub async fn retain(&self, tokens: &[AccessToken]) -> Result<(), Failure> {
         let devices = Vec::from_iter(tokens.iter().map(device_id));
@@ -127,6 +142,7 @@ impl TableInstruments<'_> {
                 backup.instruments.0.extend(stored.instruments.0);
                 backup.companions.extend(stored.companions);
                 backup.joining.extend(stored.joining);
+                backup.caretakers.extend(stored.caretakers);
                 return self.store(backup).await;
             }
         };
@@ -255,7 +271,7 @@ impl TableInstruments<'_> {
         self.store(stored).await
     }
 
-    fn has_views(&self) -> bool {
+    pub fn has_views(&self) -> bool {
         self.schema().is_some_and(|schema| has_views(&schema))
     }
 
@@ -270,7 +286,7 @@ impl TableInstruments<'_> {
         Ok(outcome.rows)
     }
 
-    fn schema(&self) -> Option<TableSchema> {
+    pub fn schema(&self) -> Option<TableSchema> {
         Some(self.writer.current_catalog().current_version(self.table)?.schema.clone())
     }
 

@@ -44,6 +44,10 @@ pub struct StoredInstruments {
     pub companions: BTreeSet<String>,
     /// Those of them that have yet to join.
     pub joining: BTreeSet<String>,
+    /// The caretaker of each site whose last device a caretaker has added. Tokens cannot record that: a node of 0.3.0
+    /// would drop the field, and never agree with the others about the tokens.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub caretakers: BTreeMap<String, String>,
 }
 
 /// The content of a [`DeviceRequest::Record`].
