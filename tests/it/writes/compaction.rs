@@ -20,7 +20,7 @@ use overlay_ingest::CsvExporter;
 use overlay_ingest::airnow::generate::{GenerateOptions, generate};
 use overlay_storage::compaction::Compaction;
 use overlay_storage::{Layout, PartitionDir, PartitionDirWriter, PartitionReplica};
-use overlay_transport::services::{TableEdit, TableWrite};
+use overlay_transport::services::TableWrite;
 use serde_json::json;
 
 use super::live_cluster::LiveCluster;

@@ -72,6 +72,8 @@ struct Pair {
     rng: Rng,
     is_available: bool,
     is_running: [bool; 2],
+    /// Whether both nodes run and reach each other.
+    is_linked: bool,
     /// The last value that was used. Each change has its own.
     counter: u32,
     /// The state when both nodes last agreed, and the attempts since then at each node.
@@ -123,7 +125,7 @@ impl Item {
             }
             (Item::Token(number), Some(_)) => {
                 let token = json!({ "is_revoked": false, "hash": format!("{number:064}"), "name": format!("token{number}"),
-                    "team": "all", "role": "read", "created_s": START_S });
+                    "team": "all", "role": "append", "created_s": START_S });
                 let token: AccessToken = serde_json::from_value(token).unwrap();
                 let token = &token;
                 return client.call_leader(|node| node.members().create_access_token(token.clone())).await;
@@ -170,7 +172,7 @@ fn number_in(name: &str, prefix: &str) -> Option<u32> {
 
 /// Reads the rows of `table`, which is `air` or one of its versions. Fails if they may be stale, unless `may_be_stale`.
 async fn read_air(client: &Client, table: &str, may_be_stale: bool) -> Result<State, String> {
-    let statement = format!("SELECT sensor AS s, v AS value, * FROM \"{table}\"");
+    let statement = format!("SELECT sensor AS s, v AS value, * EXCLUDE (time) FROM \"{table}\"");
     let result = collect_result(client, sql(&statement)).await.map_err(|failure| failure.message)?;
     result.footer.stale.filter(|_| !may_be_stale).map_or(Ok(()), Err)?;
     let mut state = State::new();
@@ -204,7 +206,8 @@ async fn read_state(client: &Client, catalog: &TableCatalog, may_be_stale: bool)
             state.extend(number_in(&column.name, "column").map(|number| (Item::Column(number), number)));
         }
     }
-    for row in select("SELECT edited_utc, site_id, site_status FROM air_site_edits".to_owned()).await? {
+    let edits = "SELECT (extract(epoch FROM edited_utc) * 1000000)::bigint, site_id, site_status FROM air_site_edits";
+    for row in select(edits.to_owned()).await? {
         let fields = Vec::from_iter(row.split('|'));
         state.insert(Item::Status(fields[1].parse().unwrap()), if fields[2] == "private" { PRIVATE } else { OUTDOOR });
     }
@@ -240,6 +243,7 @@ impl Pair {
             rng: Rng::with_seed(seed),
             is_available,
             is_running: [true; 2],
+            is_linked: true,
             counter: 10,
             settled: State::from([(Item::Row(9), 0)]),
             attempts: BTreeMap::new(),
@@ -282,7 +286,8 @@ impl Pair {
         let unix_ms = u128::from(START_S) * 1000 + self.cluster.sim.elapsed().as_millis();
         let line = value.and_then(|value| item.line(value));
         let is_reading = line.is_some();
-        let outcome = self.cluster.call(host, async move |client| {
+        let leader = if self.is_linked { "a" } else { host };
+        let outcome = self.cluster.call(leader, async move |client| {
             let change = async {
                 let Some(line) = line else {
                     return item.change(&client, value, unix_ms).await.map_err(|it| it.message);
@@ -313,6 +318,7 @@ impl Pair {
             }
         }
         self.is_running = is_running;
+        self.is_linked = is_linked && is_running == [true; 2];
     }
 
     fn run_episode(&mut self) {

@@ -22,7 +22,7 @@ pub mod live;
 mod locks;
 pub(crate) mod maintenance;
 pub(crate) mod permissions;
-mod plan;
+pub(crate) mod plan;
 pub(crate) mod queues;
 pub(crate) mod transaction;
 pub(crate) mod workspace;

@@ -21,8 +21,9 @@ use overlay_transport::principal::Principal;
 use overlay_transport::services::{ClientService, TableEdit, TableService};
 
 use crate::air::write::device_records::device_id;
-use crate::air::write::instruments::{Findings, InstrumentCache, StoredInstruments};
+use crate::air::write::instruments::{Findings, InstrumentCache};
 use crate::air::write::networks::add_table;
+use crate::air::write::stored_instruments::StoredInstruments;
 use crate::services::objects::checks::invalid;
 use crate::write::check_table_name;
 use crate::write::entry::objects::update_object;

@@ -8,7 +8,7 @@
 //! - `splits` merges the objects and the site edits of the sides of a network split.
 //! - [`companion`] finds the table of a network that takes imported files.
 //! - `device_filter` applies the clocks and the budgets of devices to their rows, with the functions of `device_rows`.
-//! - `instruments` keeps the bindings of the devices' keys, and `senders` collects the changes that a request makes to them.
+//! - `instruments` keeps the bindings of the devices' keys in `stored_instruments`, and `senders` collects the changes that a request makes to them.
 //!
 //! Modules that make writes of their own:
 //!
@@ -28,4 +28,5 @@ pub(crate) mod networks;
 pub(crate) mod privacy;
 mod senders;
 pub(crate) mod splits;
+pub(crate) mod stored_instruments;
 pub(crate) mod supporting;

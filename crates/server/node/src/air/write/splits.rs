@@ -11,8 +11,8 @@ use overlay_core::api::failure::Failure;
 use overlay_core::network::Network;
 use overlay_core::site_edits;
 
-use super::instruments::StoredInstruments;
 use super::privacy::{Purpose, Review};
+use super::stored_instruments::StoredInstruments;
 use crate::write::plan::sides;
 use crate::write::transaction::{Plan, Transaction};
 
