@@ -8,7 +8,8 @@
 //! - What lost is in the history, and nothing else is reported as lost.
 //! - No table is in conflict, and both nodes have the same catalog.
 //!
-//! In the mode `available`, a node that runs accepts every reading.
+//! In the mode `available`, a node that runs accepts every new reading. It may refuse a correction only if it has
+//! learned of the stored row at a brief meeting, and not fetched it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -74,6 +75,8 @@ struct Pair {
     is_running: [bool; 2],
     /// Whether both nodes run and reach each other.
     is_linked: bool,
+    /// Whether they have done so briefly during this episode.
+    have_met: bool,
     /// The last value that was used. Each change has its own.
     counter: u32,
     /// The state when both nodes last agreed, and the attempts since then at each node.
@@ -95,7 +98,8 @@ impl Item {
     }
 
     /// Returns the line that gives the item a value, if it is written by a sensor.
-    fn line(self, value: u32) -> Option<String> {
+    fn line(self, value: u32, unix_s: u128) -> Option<String> {
+        let time = if matches!(self, Item::Reading(_)) { unix_s } else { START_S.into() };
         let series = match self {
             Item::Row(number) => format!("air,sensor=row{number} v={value}i"),
             Item::Reading(_) => {
@@ -105,7 +109,7 @@ impl Item {
             Item::Table(number) => format!("table{number},sensor=x v={value}i"),
             _ => return None,
         };
-        Some(format!("{series} {START_S}\n"))
+        Some(format!("{series} {time}\n"))
     }
 
     /// Changes the item by a user's request.
@@ -244,6 +248,7 @@ impl Pair {
             is_available,
             is_running: [true; 2],
             is_linked: true,
+            have_met: false,
             counter: 10,
             settled: State::from([(Item::Row(9), 0)]),
             attempts: BTreeMap::new(),
@@ -279,13 +284,14 @@ impl Pair {
         (item, value)
     }
 
-    /// Makes a random change at a node. A sensor's write has to succeed if `must_accept`.
-    fn change(&mut self, node: usize, must_accept: bool) -> (Item, Attempt) {
+    /// Makes a random change at a node.
+    fn change(&mut self, node: usize) -> (Item, Attempt) {
         let (item, value) = self.random_change();
         let host = HOSTS[node];
         let unix_ms = u128::from(START_S) * 1000 + self.cluster.sim.elapsed().as_millis();
-        let line = value.and_then(|value| item.line(value));
-        let is_reading = line.is_some();
+        let line = value.and_then(|value| item.line(value, unix_ms / 1000));
+        let is_writable = self.is_available || self.is_linked;
+        let must_accept = is_writable && line.is_some() && (matches!(item, Item::Reading(_)) || !self.have_met);
         let leader = if self.is_linked { "a" } else { host };
         let outcome = self.cluster.call(leader, async move |client| {
             let change = async {
@@ -297,11 +303,11 @@ impl Pair {
                     response => Err(format!("{response:?}")),
                 }
             };
-            let patience = Duration::from_secs(if must_accept { 10 } else { 2 });
+            let patience = Duration::from_secs(if is_writable { 10 } else { 2 });
             tokio::time::timeout(patience, change).await.unwrap_or_else(|elapsed| Err(elapsed.to_string()))
         });
         self.log(format_args!("{item:?} = {value:?} at {host}: {outcome:?}"));
-        assert!(outcome.is_ok() || !is_reading || !must_accept, "a reading was refused");
+        assert!(outcome.is_ok() || !must_accept, "a reading was refused");
         self.acknowledged += u64::from(outcome.is_ok());
         (item, Attempt { value, is_acknowledged: outcome.is_ok() })
     }
@@ -325,17 +331,16 @@ impl Pair {
         // These rows are still in the log when the network splits.
         for _ in 0..self.rng.usize(2..7) {
             let node = self.rng.usize(..2);
-            if let (item, Attempt { value, is_acknowledged: true }) = self.change(node, true) {
+            if let (item, Attempt { value, is_acknowledged: true }) = self.change(node) {
                 self.settled.remove(&item);
                 self.settled.extend(value.map(|value| (item, value)));
             }
         }
-        let mut have_met = false;
         for phase in 0..self.rng.usize(1..4) {
-            if phase > 0 && self.rng.u8(..3) == 0 {
-                have_met = true;
+            if phase > 0 && self.rng.bool() {
+                self.have_met = true;
                 self.enter([true; 2], true);
-                run_for(&mut self.cluster.sim, self.rng.u64(..4_000));
+                run_for(&mut self.cluster.sim, self.rng.u64(..2_500));
             }
             let is_running = self.rng.choice([[true; 2], [true; 2], [true, false], [false, true]]).unwrap();
             let is_linked = is_running != [true; 2] && self.rng.bool();
@@ -343,15 +348,16 @@ impl Pair {
             self.cluster.advance(DETECTION_S);
             for _ in 0..self.rng.usize(..if self.is_available { 9 } else { 3 }) {
                 let node = self.rng.choice(Vec::from_iter((0..2).filter(|node| is_running[*node]))).unwrap();
-                let (item, attempt) = self.change(node, self.is_available);
+                let (item, attempt) = self.change(node);
                 self.attempts.entry(item).or_default()[node].push(attempt);
             }
         }
         self.enter([true; 2], true);
         let (state, catalog) = self.wait_until_merged();
-        self.check(&state, &catalog, have_met);
+        self.check(&state, &catalog);
         self.settled = state;
         self.attempts.clear();
+        self.have_met = false;
     }
 
     fn catalog(&self, host: &str) -> TableCatalog {
@@ -384,7 +390,7 @@ impl Pair {
     }
 
     /// Compares the outcome of an episode with the model.
-    fn check(&mut self, state: &State, catalog: &TableCatalog, have_met: bool) {
+    fn check(&mut self, state: &State, catalog: &TableCatalog) {
         let mut overruling = Vec::new();
         for (name, _) in catalog.iter() {
             assert!(!name.contains("_conflict"), "{name} was set aside");
@@ -416,7 +422,7 @@ impl Pair {
 
             let lasts = sides.each_ref().map(|attempts| attempts.last().filter(|last| last.is_acknowledged));
             let [Some(first), Some(second)] = lasts else { continue };
-            if have_met {
+            if self.have_met {
                 continue;
             }
             let values = [first.value, second.value];
