@@ -476,6 +476,23 @@ fn different_table_of_the_same_name_is_set_aside_and_readings_go_on() {
     assert!(cluster.call("a", merge_problems).is_empty());
 }
 
+#[test]
+fn side_with_another_key_is_set_aside_with_its_log() {
+    let mut cluster = LiveCluster::start(&["a", "b"], 0);
+    cluster.set_isolated("a", true);
+    cluster.advance(15);
+    for (host, key) in [("a", "r"), ("b", "s")] {
+        let statement = format!("CREATE TABLE t (time TIMESTAMPTZ, {key} TEXT, v BIGINT, PRIMARY KEY ({key}, time))");
+        cluster.call(host, async move |client| client.execute(sql(&statement)).await.map(drop).unwrap());
+        cluster.write(host, &[(&format!("t,{key}={host} v=1i"), 0)]);
+    }
+    cluster.set_isolated("a", false);
+    cluster.advance(15);
+    assert_eq!(cluster.query("a", ROWS).unwrap(), "b|1");
+    assert_eq!(cluster.query("a", "SELECT r, v FROM t_conflict").unwrap(), "a|1");
+    cluster.write("a", &[("t,r=a v=2i", 1), ("t,s=b v=2i", 1)]);
+}
+
 /// B stores a record, but A never learns of that. B then recovers it, and acknowledges its repetition without a change.
 #[test]
 fn repetition_of_a_recovered_row_survives_the_merge() {

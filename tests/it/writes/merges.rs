@@ -78,6 +78,19 @@ fn later_side_wins_an_edit_beats_a_removal_and_an_undo_brings_back_what_lost() {
 }
 
 #[test]
+fn merge_does_not_bring_back_a_purged_history() {
+    let mut cluster = ScriptedCluster::start(&["a", "b"], "available");
+    cluster.write("a", &rows("a1"));
+    cluster.set_isolated("a", true);
+    cluster.write("a", &rows("a2"));
+    cluster.edit("a", TableEdit::Purge).unwrap();
+    cluster.write("b", &rows("b1"));
+    cluster.set_isolated("a", false);
+    assert_eq!(cluster.rows("t"), "a2 b1");
+    assert_eq!(cluster.entry().version_numbered(1), None);
+}
+
+#[test]
 fn keys_end_with_the_rows_that_a_merge_discards() {
     let mut cluster = ScriptedCluster::start(&["a", "b"], "available");
     cluster.has_key = false;

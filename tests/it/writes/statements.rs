@@ -122,7 +122,7 @@ fn only_partitions_with_matching_rows_are_rewritten() {
 }
 
 #[test]
-fn merging_a_split_never_restores_deleted_rows_unnoticed() {
+fn merging_a_split_restores_no_deleted_rows_or_values() {
     let mut cluster = LiveCluster::start(&["a", "b"], 0);
     execute(&mut cluster, "a", "CREATE TABLE plain AS VALUES (1), (1), (2), (3)").unwrap();
     execute(&mut cluster, "a", "CREATE TABLE narrowed AS VALUES (1, 2)").unwrap();
@@ -143,10 +143,8 @@ fn merging_a_split_never_restores_deleted_rows_unnoticed() {
     cluster.set_isolated("a", false);
     cluster.advance(30);
     assert_eq!(cluster.query("a", "SELECT * FROM plain").unwrap(), "2 3 4");
-    for table in ["t", "narrowed"] {
-        let failure = execute(&mut cluster, "a", &format!("DELETE FROM {table}")).unwrap_err();
-        assert!(failure.message.contains("merging might restore them"), "{failure}");
-    }
+    assert_eq!(cluster.query("a", "SELECT * FROM narrowed").unwrap(), "1|null 3|4");
+    assert_eq!(cluster.query("a", "SELECT n FROM t").unwrap(), "2 3");
 }
 
 #[derive(Default)]

@@ -61,9 +61,9 @@ impl Proposal {
         self.0.iter().find(|(affected, _)| affected == name).map(|(_, entry)| entry)
     }
 
-    /// Returns the number of tables that the change affects.
-    pub fn table_count(&self) -> usize {
-        self.0.len()
+    /// Returns the new entry of each table that the change affects.
+    pub fn entries(&self) -> &[(String, Arc<TableEntry>)] {
+        &self.0
     }
 
     /// Adds a change that was planned as if this one were committed. Returns false, and adds nothing, if they have a

@@ -12,7 +12,7 @@ use overlay_core::row_counts::RowCounts;
 
 use super::catalog::{Proposal, TableCatalog};
 use super::entry::TableEntry;
-use super::history::ChangeKind;
+use super::history::{ChangeKind, History, TruncationReason};
 use super::names::is_object_name;
 use super::receipt::ChangeSummary;
 use super::successor::Author;
@@ -67,7 +67,7 @@ impl TableCatalog {
             // The next merge must not take their rows for its ancestor.
             entry.closed_logs.retain(|closed| !closed.is_settled());
         }
-        let parent = sides.iter().copied().max_by_key(|side| side.last_request_ms());
+        let parent = sides.iter().copied().max_by_key(|side| side.history_rank());
         entry.history = parent.map(|parent| parent.history.clone()).unwrap_or_default();
 
         let author = Author { user: String::new(), kind: None, ..author.clone() };
@@ -129,9 +129,14 @@ impl TableCatalog {
 }
 
 impl TableEntry {
-    /// Returns the Unix time in milliseconds of the last change that a user has requested.
-    fn last_request_ms(&self) -> Option<u64> {
-        self.history.changes.iter().rfind(|change| !change.is_automatic()).map(|change| change.ended_at)
+    /// Ranks the history by the times of its last purge, overruled change and request. Another history would have the
+    /// purged rows, lack what lost, or make an undo revert an earlier request.
+    fn history_rank(&self) -> [Option<u64>; 3] {
+        let History { changes, truncation } = &self.history;
+        let purge = truncation.filter(|truncation| truncation.reason == TruncationReason::Purge);
+        let merge = changes.iter().rfind(|change| change.overrules.is_some());
+        let request = changes.iter().rfind(|change| !change.is_automatic());
+        [purge.map(|purge| purge.unix_ms), merge.map(|change| change.ended_at), request.map(|change| change.ended_at)]
     }
 
     /// Returns the Unix time in milliseconds from which this entry's history may lack writes of `sides` or their logs.

@@ -56,11 +56,12 @@ impl Object for Network {
 impl Object for Publication {
     const PREFIX: &'static str = PUBLICATION_PREFIX;
 
-    /// Shows no page, position or name that either side hides.
+    /// Shows no page, position or name that either side hides, and allows no embedder that either refuses.
     fn merge(earlier: Option<Publication>, later: Option<Publication>) -> Option<Publication> {
         let earlier = earlier?;
         let mut page = later?;
         page.grid_m = page.grid_m.max(earlier.grid_m);
+        page.embedders.retain(|origin| earlier.embedders.iter().any(|other| other == origin || other == "*"));
         page.shows_names &= earlier.shows_names;
         page.site_names.retain(|site, _| earlier.site_names.contains_key(site));
         Some(page)
@@ -111,7 +112,14 @@ impl TableCatalog {
         object: Option<&T>,
         author: &Author,
     ) -> Result<Proposal, TableError> {
-        let name = format!("{}{name}", T::PREFIX);
+        let entry_name = format!("{}{name}", T::PREFIX);
+        // Otherwise the history would lack what lost.
+        if self.is_in_conflict(&entry_name)
+            && let Some(merge) = self.resolve_object::<T>(&entry_name, author)
+        {
+            return self.with_committed(&merge).put_object(name, object, author);
+        }
+        let name = entry_name;
         if self.latest(&name).is_some_and(|entry| entry.version.is_some() && entry.view().is_none()) {
             return Err(TableError::AlreadyExists(name));
         }
@@ -134,10 +142,11 @@ impl TableCatalog {
         let merged: Option<T> = self.object(entry_name.strip_prefix(T::PREFIX)?);
         let sides = self.object_sides(entry_name);
         let content = |schema: &TableSchema| Content { schema: schema.clone(), partitions: Vec::new() };
+        let is_removed = merged.is_none() && sides.iter().any(|side| side.version.is_none());
+        let schema = merged.as_ref().and_then(|merged| TableSchema::of_document(serde_json::json!(merged)).ok());
+        // The union of the sides may be too large, or a later release may have written them.
         let latest = sides.iter().rev().find_map(|side| side.view());
-        // The union of the sides may exceed the size of an object.
-        let schema = merged.as_ref().map(|merged| TableSchema::of_document(serde_json::json!(merged)).ok());
-        let result = schema.and_then(|schema| schema.as_ref().or(latest).map(content));
+        let result = if is_removed { None } else { schema.as_ref().or(latest).map(content) };
 
         let mut overruled = None;
         let mut winner = None;

@@ -205,7 +205,8 @@ impl Undo<'_> {
         let before = self.before.as_ref().map(|before| &before.schema).or(after).unwrap_or(current);
         let changed_later =
             || self.refusal("its columns were changed later; first undo that change, which the history lists as alter");
-        let is_definition = matches!(self.change.kind, ChangeKind::Alter | ChangeKind::Replace | ChangeKind::Undo);
+        let is_definition = matches!(self.change.kind, ChangeKind::Alter | ChangeKind::Replace | ChangeKind::Undo)
+            || self.change.overrules.is_some();
         if after.is_some_and(|after| after == before || (!is_definition && after.includes(before))) {
             let fits = after.is_some_and(|after| current.includes(after)) && current.includes(before);
             return fits.then(|| RevertedColumns { schema: current.clone(), sources: None }).ok_or_else(changed_later);

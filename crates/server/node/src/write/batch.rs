@@ -45,12 +45,12 @@ impl Batch {
         if let Some(batch) = gathered.as_mut().filter(|batch| batch.is_valid_for(catalog)) {
             batch.planned.commit(&batch.proposal);
             let proposal = propose(&batch.planned)?;
-            if proposal.table_count() > 1 || !batch.proposal.append(&proposal) {
+            if proposal.entries().len() > 1 || !batch.proposal.append(&proposal) {
                 return None;
             }
             return Some(Member { proposal, outcome: Arc::clone(&batch.outcome) });
         }
-        let proposal = propose(catalog).filter(|proposal| proposal.table_count() == 1)?;
+        let proposal = propose(catalog).filter(|proposal| proposal.entries().len() == 1)?;
         let outcome = Arc::new(Mutex::new(None));
         *gathered = Some(Batch {
             base: Arc::clone(catalog),
@@ -67,7 +67,7 @@ impl Batch {
     }
 
     pub fn is_full(&self) -> bool {
-        self.proposal.table_count() >= CHANGES_MAX
+        self.proposal.entries().len() >= CHANGES_MAX
     }
 
     pub fn contains(&self, member: &Member) -> bool {
@@ -77,7 +77,7 @@ impl Batch {
     /// Returns whether the batch was planned against `catalog`, and each of its transactions still holds its table and
     /// its partitions.
     pub fn is_valid_for(&self, catalog: &Arc<TableCatalog>) -> bool {
-        Arc::ptr_eq(&self.base, catalog) && Arc::strong_count(&self.outcome) == 1 + self.proposal.table_count()
+        Arc::ptr_eq(&self.base, catalog) && Arc::strong_count(&self.outcome) == 1 + self.proposal.entries().len()
     }
 
     pub fn set_outcome(&self, outcome: Result<(), Failure>) {

@@ -24,8 +24,10 @@ use std::time::Duration;
 
 use arrow::array::RecordBatch;
 use futures::future::{BoxFuture, join_all};
+use overlay_cluster::tables::merges::SET_ASIDE_TAG;
 use overlay_cluster::tables::{
-    Author, ChangeId, ChangeKind, ChangeSummary, PartitionWrite, Proposal, TableCatalog, TableLog, TableVersion,
+    Author, ChangeId, ChangeKind, ChangeSummary, PartitionWrite, Proposal, TableCatalog, TableEntry, TableLog,
+    TableVersion,
 };
 use overlay_core::PartitionId;
 use overlay_core::api::failure::Failure;
@@ -275,13 +277,17 @@ impl<'a> Transaction<'a> {
             self.keep_sites_private(&draft, plan.purpose).await?;
             implication = Box::pin(jurisdiction::find(writer, &self.catalog, &draft, change.table, plan.purpose)).await;
         }
-        let mut _staged = None;
+        let mut staged = Vec::new();
         if !plan.partitions.is_empty() {
             let draft = propose(&self.catalog, &self.author)?;
             check_retained(writer, &plan.partitions)?;
             // Replica nodes can fetch only partitions that have been announced.
             announce_available(&writer.transfers.uploads, membership, writer.transfers.data.as_deref());
-            _staged = Some(Staged::new(membership, change.table, &draft));
+            for (table, entry) in draft.entries() {
+                if table == change.table || entry.tags.contains(SET_ASIDE_TAG) {
+                    staged.push(Staged::new(membership, table, entry));
+                }
+            }
             wait_until_replicated(writer, &plan.partitions).await?;
         }
 
@@ -499,19 +505,19 @@ async fn acknowledge(
 /// While this guard exists, the placement includes a table's new partitions, although they are not in the catalog yet.
 struct Staged<'a> {
     membership: &'a Membership,
-    table: &'a str,
+    table: String,
 }
 
 impl<'a> Staged<'a> {
-    fn new(membership: &'a Membership, table: &'a str, draft: &Proposal) -> Staged<'a> {
-        membership.catalog().stage(table, draft.entry(table).cloned());
-        Staged { membership, table }
+    fn new(membership: &'a Membership, table: &str, entry: &Arc<TableEntry>) -> Staged<'a> {
+        membership.catalog().stage(table, Some(Arc::clone(entry)));
+        Staged { membership, table: table.to_owned() }
     }
 }
 
 impl Drop for Staged<'_> {
     fn drop(&mut self) {
-        self.membership.catalog().stage(self.table, None);
+        self.membership.catalog().stage(&self.table, None);
     }
 }
 

@@ -8,6 +8,7 @@ use overlay_cluster::publications::Publication;
 use overlay_cluster::tables::names::is_object_name;
 use overlay_cluster::tables::{TableCatalog, TableError};
 use overlay_core::api::failure::Failure;
+use overlay_core::api::reason::Reason;
 use overlay_core::network::Network;
 use overlay_core::site_edits;
 
@@ -48,7 +49,9 @@ pub async fn plan<'a>(transaction: &Transaction<'a>, keep: Option<&str>, is_forc
         Ok(plan) => return Ok(plan.with_purpose(Purpose::Merge)),
         Err(failure) => failure,
     };
-    if !sides::is_lasting(&failure) && !is_forced {
+    let is_unavailable = failure.reason == Some(Reason::ReplicaUnavailable);
+    let is_final = sides::is_lasting(&failure) || (is_forced && is_unavailable);
+    if !is_final {
         return Err(failure);
     }
     let plan = sides::plan_separation(transaction, keep).await?;

@@ -78,7 +78,10 @@ pub async fn plan_merge<'a>(
         let mut partitions = merge.merge_sides(&present).await?;
         let alternative = merge.with_overruled_rows(&partitions).await?;
         if let Some(removal) = sides.iter().find(|side| side.current().is_none()) {
-            descriptions.push(format!("Its removal or renaming on node {} was overruled.", removal.changed_by));
+            descriptions.push(format!(
+                "Its removal or renaming on node {} was overruled, but not that of its flags and calibrations.",
+                removal.changed_by
+            ));
         }
         if overruled_schema != schema {
             descriptions.push("The earlier change of its definition was overruled.".to_owned());
@@ -291,7 +294,12 @@ impl Merge<'_> {
     /// to the ancestor, although none of its partitions has them.
     async fn shared_log_rows(&self, sides: &[&TableEntry]) -> Result<Vec<PartitionId>, Failure> {
         let mut rows = Vec::new();
-        for ClosedLog { log, .. } in sides.iter().skip(1).take(1).flat_map(|side| &side.closed_logs) {
+        for closed in &sides[0].closed_logs {
+            let log = &closed.log;
+            // Sides that have closed a log by themselves lack different copies of it.
+            if sides.iter().all(|side| side.closed_logs.contains(closed)) {
+                continue;
+            }
             let ends = sides.iter().map(|side| side.closed_log(log.id).filter(|it| !it.is_gap).map(ClosedLog::end));
             let Some(end) = ends.min().flatten() else { continue };
             for record in self.rewriter.writer.logs.read_closed(log, end).await? {
@@ -417,7 +425,8 @@ impl Merge<'_> {
 
 /// Returns whether a merge has failed because the rows do not fit each other, so that repeating it is useless.
 pub fn is_lasting(failure: &Failure) -> bool {
-    failure.reason == Some(Reason::TableConflict) || failure.kind == FailureKind::InvalidArgument
+    matches!(failure.reason, Some(Reason::TableConflict | Reason::CatalogLimit | Reason::Corrupt))
+        || failure.kind == FailureKind::InvalidArgument
 }
 
 /// Groups the partitions whose dates overlap, and returns the first date of each one's group. Going date by date
