@@ -301,17 +301,17 @@ impl Page {
         Ok((on_blocking_thread(encode).await?, CSV_LIFETIME))
     }
 
-    /// Returns whether a result has all readings.
+    /// Returns whether a result has all readings. If members are unreachable, the statuses that this node knows apply.
     ///
     /// # Errors
-    /// Fails if it may lack a row that makes a site private.
+    /// Fails if it may lack a row that makes a site private, and that this node knows to exist.
     async fn check_coverage(&self, footer: &Footer) -> Result<bool, Failure> {
-        if footer.stale.is_some() || (!footer.coverage.lacks_only_lost_rows() && self.may_lack_statuses().await?) {
+        if !footer.coverage.lacks_only_lost_rows() && self.may_lack_statuses().await? {
             let table = &self.settings.table;
             let message = format!("some statuses of the sites of {table} may be unavailable; run `overlay status`");
             return Err(Failure::new(Reason::MissingPartitions, message));
         }
-        Ok(footer.coverage.is_complete())
+        Ok(footer.coverage.is_complete() && footer.stale.is_none())
     }
 
     /// Returns whether the partitions that a result lacks may have a status.
