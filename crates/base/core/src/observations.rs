@@ -10,6 +10,8 @@ use crate::table::{ColumnDef, ColumnRole, Granularity, TableDefinition, TableSch
 
 /// The index of the `utc` column.
 pub const TIME_COLUMN: usize = 2;
+/// The name of the column with the air-quality index, which the views and the rows of alerts share.
+pub const AQI: &str = "aqi";
 
 /// Returns the 13 columns, in CSV order. Only the four measured columns are nullable, and null replaces -999.
 pub fn table() -> TableSchema {
@@ -42,7 +44,7 @@ pub fn table() -> TableSchema {
                 "value measured in the hour; use it for averages and to compare with other sources",
             ),
             field(
-                "aqi",
+                AQI,
                 DataType::Int16,
                 "Air Quality Index of concentration, by the breakpoints in effect that day; may exceed 500; null for CO",
             ),

@@ -154,6 +154,7 @@ pub const HTTP_ROUTES: &[(&str, Permission)] = &[
     ("/api/v1/back-up", Admin),
     ("/api/v1/alerts", Read),
     ("/api/v1/alerts/{name}", Annotate),
+    ("/api/v1/pause-alert/{name}", Annotate),
     ("/api/v1/test-alert/{name}", Tend),
     ("/api/v1/devices", Tend),
     ("/api/v1/devices/{name}", Tend),

@@ -37,6 +37,7 @@ pub enum ObjectRequest {
     AddAlert { name: String, alert: NewAlert },
     RemoveAlert { name: String },
     TestAlert { name: String },
+    PauseAlert { name: String, pause: Option<Pause> },
     Publish(Publication),
     Unpublish { table: String },
     AddToNetwork { network: String, table: String },
@@ -49,6 +50,16 @@ pub enum ObjectRequest {
     AddJob(JobSpec),
     RemoveJob { name: String },
     BackUpNow,
+}
+
+/// The end of a pause of an alert. A request without one resumes the alert.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Pause {
+    /// A Unix time in milliseconds.
+    Until(u64),
+    /// The seconds from now, by the Leader's clock.
+    ForS(u32),
 }
 
 /// A change of the rules of a network.
@@ -92,6 +103,9 @@ pub struct NewAlert {
     /// Fires for a site and problem that `TABLE_health` lists.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub health: bool,
+    /// The IDs or names of the sites to which a template is limited.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub sites: Vec<String>,
     pub interval_s: Option<u32>,
     /// 0 turns the check for stale tables off.
     pub stale_after_s: Option<u32>,
@@ -157,11 +171,14 @@ pub struct AlertStatus {
     #[serde(flatten)]
     pub rule: AlertRule,
     pub state: AlertState,
-    /// Explains the states `no_data` and `error`.
+    /// Explains the states `no_data` and `error`, or why readings may be missing.
     pub message: Option<String>,
     /// The Unix time of this Leader's last evaluation, in milliseconds.
     pub evaluated_at: Option<u64>,
-    /// The firing rows, the worst first.
+    /// The number of firing rows.
+    #[serde(default)]
+    pub firing: usize,
+    /// The worst of those rows, in order.
     pub instances: Vec<InstanceStatus>,
     /// The number of notifications that wait for delivery.
     pub undelivered: usize,

@@ -1,15 +1,19 @@
-//! `overlay alert`: adds, lists, tests and removes alerts.
+//! `overlay alert`: adds, lists, tests, pauses and removes alerts.
 
 use clap::{ArgGroup, Args, Subcommand};
-use overlay_cluster::alerts::Template;
+use overlay_air_quality::operations::calibration::parse_time;
+use overlay_cluster::alerts::{AlertRule, Template};
+use overlay_cluster::tables::history::format_time;
 use overlay_core::air_index::AirIndex;
 use overlay_core::duration::parse_duration;
 use overlay_core::plural::plural;
+use overlay_core::time_zone::TimeZone;
 use overlay_output::table::TextTable;
-use overlay_transport::objects::{AlertState, AlertStatus, InstanceStatus, NewAlert, ObjectRequest};
+use overlay_transport::objects::{AlertState, AlertStatus, InstanceStatus, NewAlert, ObjectRequest, Pause};
 
+use super::session::Session;
 use crate::cli::arguments::GlobalArgs;
-use crate::cli::commands::call_leader;
+use crate::cli::commands::{call_leader, with_leader};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::json::to_json;
 
@@ -22,6 +26,7 @@ pub enum AlertCommand {
     #[command(after_help = r#"Examples:
   overlay alert add silent --table air --silent 30m --webhook https://example.org/hook
   overlay alert add smoke --table air --aqi 151
+  overlay alert add school --table air --aqi 101 --site s7 --site Library
   overlay alert add sensors --table air --health
   overlay alert add hot --sql "SELECT DISTINCT sensor FROM air WHERE temp > 60 AND time > now() - INTERVAL '10 min'""#)]
     Add(Box<AddArgs>),
@@ -35,6 +40,24 @@ pub enum AlertCommand {
     ///
     /// The Leader sends it once. The exit code is 1 unless the receiver accepts it. It needs the role caretaker or admin.
     Test { name: String },
+    /// Send no messages about an alert for some time
+    ///
+    /// The alert is still evaluated. After the pause, one message announces what is firing and what has ended.
+    #[command(group = ArgGroup::new("end").args(["until", "duration"]).required(true))]
+    Pause {
+        name: String,
+        /// The end of the pause, such as '2026-06-02 18:00'
+        #[arg(long, value_name = "TIME")]
+        until: Option<String>,
+        /// The length of the pause, such as 8h
+        #[arg(long = "for", value_name = "DURATION", value_parser = parse_duration)]
+        duration: Option<u32>,
+        /// The time zone of a time that states none
+        #[arg(long = "tz", env = "OVERLAY_TZ", value_name = "ZONE", default_value_t)]
+        time_zone: TimeZone,
+    },
+    /// End the pause of an alert now
+    Resume { name: String },
     /// Remove an alert, without sending a message
     Remove { name: String },
 }
@@ -65,7 +88,10 @@ pub struct AddArgs {
     /// Fire for each sensor that cannot be trusted, with the reason
     #[arg(long, requires = "table")]
     health: bool,
-    /// Fire for each row of this statement
+    /// Limit a template to the site with this ID or name; can be repeated [default: all sites]
+    #[arg(long = "site", value_name = "SITE", conflicts_with = "sql")]
+    sites: Vec<String>,
+    /// Fire for each row of this statement, which should return the worst rows first
     #[arg(long, value_name = "SELECT")]
     sql: Option<String>,
     /// The time between evaluations [default: 1m, or 15m with --health]
@@ -74,7 +100,7 @@ pub struct AddArgs {
     /// Report no data if a table has no row from this period; 0s turns the check off [default: 1h]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     stale_after: Option<u32>,
-    /// Post one message to this address when instances start or end; needs the role caretaker, or admin if it is local
+    /// Post one message to this address when instances start, worsen or end; needs the role caretaker, or admin if it is local
     #[arg(long, value_name = "URL")]
     webhook: Option<String>,
     /// Mail that message to these addresses, separated by commas; `overlay notify set` names the mail server
@@ -96,6 +122,7 @@ pub fn run(global: &GlobalArgs, command: AlertCommand) -> Result<Exit, CliError>
                 index,
                 stuck,
                 health,
+                sites,
                 sql,
                 every,
                 stale_after,
@@ -112,6 +139,7 @@ pub fn run(global: &GlobalArgs, command: AlertCommand) -> Result<Exit, CliError>
                 index,
                 stuck_s: stuck,
                 health,
+                sites,
                 interval_s: every,
                 stale_after_s: stale_after,
                 webhook: webhook.or(email.map(|addresses| format!("mailto:{addresses}"))),
@@ -124,17 +152,48 @@ pub fn run(global: &GlobalArgs, command: AlertCommand) -> Result<Exit, CliError>
                 if let Some(Template::Aqi { index, lowest }) = rule.template {
                     eprintln!("it fires at {} {lowest} or more", index.scale().label);
                 }
+                if let Some(pause) = describe_pause(rule) {
+                    eprintln!("it is {pause}");
+                }
             }
         }
         AlertCommand::List { json: true } => println!("{}", to_json(&manage(ObjectRequest::List)?)?),
         AlertCommand::List { json: false } => print_list(&manage(ObjectRequest::List)?),
         AlertCommand::Test { name } => test(global, name)?,
+        AlertCommand::Pause { name, until, duration, time_zone } => {
+            let pause = match duration {
+                Some(seconds) => Pause::ForS(seconds),
+                None => Pause::Until(unix_ms(global, until.as_deref(), time_zone)?),
+            };
+            let alerts = manage(ObjectRequest::PauseAlert { name: name.clone(), pause: Some(pause) })?;
+            let alert = alerts.iter().find(|alert| alert.rule.name == name);
+            if let Some(pause) = alert.and_then(|alert| describe_pause(&alert.rule)) {
+                println!("{name} is {pause}");
+            }
+        }
+        AlertCommand::Resume { name } => {
+            manage(ObjectRequest::PauseAlert { name: name.clone(), pause: None })?;
+            println!("resumed {name}");
+        }
         AlertCommand::Remove { name } => {
             manage(ObjectRequest::RemoveAlert { name: name.clone() })?;
             println!("removed {name}");
         }
     }
     Ok(Exit::OK)
+}
+
+/// Lets the Leader convert a time to Unix milliseconds, so that it has the formats of SQL.
+fn unix_ms(global: &GlobalArgs, time: Option<&str>, time_zone: TimeZone) -> Result<u64, CliError> {
+    let seconds = with_leader(global, async |client| {
+        let session = Session { client, time_zone, entries: Vec::new() };
+        session.run(parse_time(&session, time)).await
+    })?;
+    Ok(seconds.unwrap_or(0).max(0).unsigned_abs() * 1000)
+}
+
+fn describe_pause(rule: &AlertRule) -> Option<String> {
+    Some(format!("paused until {}", format_time(rule.paused_until?)))
 }
 
 /// Prints the text of the test message, and fails unless the receiver accepted it.
@@ -156,17 +215,19 @@ fn print_list(alerts: &[AlertStatus]) {
     }
     let mut table = TextTable::new(&["name", "state", ">firing", ">every", "webhook"]);
     let mut details = Vec::new();
-    for AlertStatus { rule, state, message, instances, undelivered, dropped, delivery_error, .. } in alerts {
+    for AlertStatus { rule, state, message, firing, instances, undelivered, dropped, delivery_error, .. } in alerts {
         let state = match state {
+            _ if rule.paused_until.is_some() => "paused",
             AlertState::Pending => "pending",
             AlertState::Ok => "ok",
             AlertState::Firing => "firing",
             AlertState::NoData => "no data",
             AlertState::Error => "error",
         };
+        let firing = instances.len().max(*firing);
         let every = format!("{} s", rule.interval_s);
         let webhook = rule.webhook.clone().unwrap_or_default();
-        table.add_row(vec![rule.name.clone(), state.to_owned(), instances.len().to_string(), every, webhook]);
+        table.add_row(vec![rule.name.clone(), state.to_owned(), firing.to_string(), every, webhook]);
         let waiting =
             delivery_error.iter().map(|error| format!("{} waiting: {error}", plural(*undelivered, "notification")));
         let given_up = (*dropped > 0).then(|| format!("gave up {}", plural(*dropped, "notification")));
@@ -175,7 +236,10 @@ fn print_list(alerts: &[AlertStatus]) {
                 if *is_ending { format!("{summary} (ending)") } else { summary.clone() }
             },
         );
-        let lines = message.iter().cloned().chain(waiting).chain(given_up).chain(rows);
+        let sites = (!rule.sites.is_empty()).then(|| format!("limited to {}", rule.sites.join(", ")));
+        let more = (firing > instances.len()).then(|| format!("and {} more", firing - instances.len()));
+        let settings = describe_pause(rule).into_iter().chain(sites);
+        let lines = settings.chain(message.clone()).chain(waiting).chain(given_up).chain(rows).chain(more);
         // Devices choose the labels, which must not control the terminal.
         details.extend(lines.map(|line| format!("{}: {}", rule.name, line.replace(char::is_control, " "))));
     }

@@ -16,6 +16,7 @@ use overlay_core::plural::plural;
 use overlay_core::time_zone::TimeZone;
 use serde_json::Value;
 
+use super::headline::{at_least, headline};
 use crate::model::layout::default_time_zone;
 use crate::views::health::REASON_COLUMN;
 
@@ -31,45 +32,59 @@ const FULL_WIDTH_OFFSET: u32 = 0xFEE0;
 /// The reason for a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Purpose {
-    /// Instances have started or ended.
+    /// Instances have started, worsened or ended.
     Change,
     /// An administrator tests the webhook. The instances are those that fire.
     Test,
 }
 
-/// Returns the text of a notification, of at most 2,000 bytes: a headline, the instances that started, those that ended,
-/// the health advice and the link. It counts the instances for which there is no room.
+/// Returns the text of a notification, of at most 2,000 bytes: a headline, the instances that started or worsened, those
+/// that ended, the totals, the health advice and the link. It counts the instances for which there is no room.
 ///
-/// A text that leads to the public page is likely to be passed on, so it does not name private sites.
+/// A text that leads to the public page is likely to be passed on, so it does not name private sites. On stale data it
+/// names none, because an unreachable member may know that a site has become private.
 pub fn message(rule: &AlertRule, notification: &Notification, purpose: Purpose) -> String {
+    let overview = &notification.overview;
     let mut instances = notification.instances.clone();
     sort_worst_first(rule.template, &mut instances);
     if let Some(Link::Public(_)) = notification.link {
-        for instance in instances.iter_mut().filter(|instance| instance.row.is_private) {
-            instance.row.site_name = Some("A private site".to_owned());
+        for Instance { row, .. } in &mut instances {
+            if row.is_private {
+                row.site_name = Some("A private site".to_owned());
+            } else if overview.is_stale {
+                row.site_name = Some("A site".to_owned());
+            }
         }
     }
     let (ended, started): (Vec<Instance>, Vec<Instance>) = instances.into_iter().partition(|it| it.ended_at.is_some());
 
-    let mut text = headline(rule, notification, purpose);
-    let mut footer = String::new();
-    if let Some(Template::Aqi { index, .. }) = rule.template
-        && let Some(worst) = started.iter().find_map(|instance| advised_category(index, &instance.row))
-    {
-        footer = format!("\n{}: {} (Source: {})", worst.name, worst.advice, index.scale().advice_source);
-    } else if matches!(rule.template, Some(Template::Aqi { .. })) && ended.iter().any(Instance::is_row) {
-        // A sensor that becomes blocked during smoke ends its instance as clean air does.
-        footer = "\nA faulty sensor can miss smoke. If you still see or smell it, keep taking care.".to_owned();
+    let mut footer = format!("\n{}", totals(rule, notification));
+    if overview.is_stale || overview.has_problem {
+        footer.push_str("\nSome readings may be missing.");
+    }
+    let mut advised = None;
+    if let Some(Template::Aqi { index, .. }) = rule.template {
+        let worst = overview.sites_by_category.last().map(|&(category, _)| category);
+        let worst = worst.filter(|&category| !is_reassuring(index, category));
+        advised = worst.or_else(|| started.iter().find_map(|instance| advised_category(index, &instance.row)));
+        if let Some(Category { name, advice, .. }) = advised.and_then(|number| index.scale().category(number)) {
+            footer = format!("{footer}\n{name}: {advice} (Source: {})", index.scale().advice_source);
+        } else if ended.iter().any(Instance::is_row) {
+            // A sensor that becomes blocked during smoke ends its instance as clean air does.
+            footer.push_str("\nA faulty sensor can miss smoke. If you still see or smell it, keep taking care.");
+        }
     }
     if let Some(Link::Console(url) | Link::Public(url)) = &notification.link {
         footer = format!("{footer}\n{url}");
     }
+    let mark = if purpose == Purpose::Test { "TEST: " } else { "" };
+    let mut text = format!("{mark}{}", harmless(&headline(rule, notification, advised.is_some())));
     let end = TEXT_BYTES_MAX.saturating_sub(footer.len());
     let started: Vec<String> = started.iter().map(|it| summary(rule.template, it, notification.at)).collect();
     let ended: Vec<String> = ended.iter().map(|it| ending(rule.template, it, notification.at)).collect();
     let kept_for_ended = if ended.is_empty() { 0 } else { TEXT_BYTES_MAX / 5 };
-    append_list(&mut text, &started, end.saturating_sub(kept_for_ended));
-    append_list(&mut text, &ended, end);
+    append_list(&mut text, &started, overview.omitted_firing, end.saturating_sub(kept_for_ended));
+    append_list(&mut text, &ended, overview.omitted_ended, end);
     text.push_str(&footer);
     text
 }
@@ -100,29 +115,18 @@ pub fn declared_time_zone(schema: &TableSchema) -> Option<String> {
     default_time_zone(schema.declaration.as_deref()?).ok().filter(|name| name != "UTC")
 }
 
-/// Returns whether the row of a high index has an index that is not stale.
-pub(super) fn has_fresh_index(row: &Row) -> bool {
-    integer(row, "aqi").is_some() && instant_ms(row, "last_seen").is_none()
-}
-
-/// Returns whether an instance of a high index has ended without evidence of cleaner air.
-fn has_ended_unmeasured(template: Option<Template>, instance: &Instance) -> bool {
-    let is_measured = has_fresh_index(&instance.row);
-    matches!(template, Some(Template::Aqi { .. })) && instance.is_row() && instance.ended_at.is_some() && !is_measured
-}
-
 fn severity(template: Option<Template>, row: &Row) -> i64 {
     match template {
-        Some(Template::Aqi { .. }) => worst_index(row).unwrap_or(0),
+        Some(Template::Aqi { .. }) => row.worst_index().unwrap_or(0),
         Some(Template::Silent { .. }) => instant_ms(row, "last_seen").map_or(i64::MAX, |seen_ms| -seen_ms),
         Some(Template::Health) => i64::from(row.values.get("removes_values") == Some(&Value::Bool(true))),
         Some(Template::Stuck { .. }) | None => 0,
     }
 }
 
-fn headline(rule: &AlertRule, notification: &Notification, purpose: Purpose) -> String {
-    let instances = &notification.instances;
-    let mark = if purpose == Purpose::Test { "TEST of the alert " } else { "" };
+/// Names the alert and its condition, and counts all that fires.
+fn totals(rule: &AlertRule, notification: &Notification) -> String {
+    let Notification { at, instances, firing, sites, overview, .. } = notification;
     let condition = match rule.template {
         Some(Template::Silent { seconds }) => format!(" (no reading for {})", format_duration(seconds.into())),
         Some(Template::Aqi { index, lowest }) => format!(" ({} of {lowest} or more)", index.scale().label),
@@ -130,47 +134,28 @@ fn headline(rule: &AlertRule, notification: &Notification, purpose: Purpose) -> 
         Some(Template::Health) => " (sensors to distrust)".to_owned(),
         None => String::new(),
     };
-    let started = instances.iter().filter(|it| it.is_row() && it.ended_at.is_none()).count();
-    let ended = instances.iter().filter(|it| it.is_row() && it.ended_at.is_some()).count();
-    let has_problem = instances.iter().any(|it| !it.is_row() && it.ended_at.is_none());
-    let mut counts = Vec::new();
-    if has_problem {
-        counts.push("cannot be evaluated".to_owned());
-    }
-    if started > 0 && purpose == Purpose::Change {
-        counts.push(format!("{started} began"));
-    }
-    let unmeasured = instances.iter().filter(|it| has_ended_unmeasured(rule.template, it)).count();
-    if unmeasured > 0 {
-        counts.push(format!("{ended} ended ({unmeasured} without a usable value)"));
-    } else if ended > 0 {
-        counts.push(format!("{ended} ended"));
-    }
-    match notification.firing {
-        0 if !has_problem => counts.push("none firing".to_owned()),
-        0 => {}
-        firing => counts.push(match notification.sites {
-            Some(sites) if sites < firing => format!("{firing} firing ({})", plural(sites, "site")),
-            _ => format!("{firing} firing"),
-        }),
-    }
-    if !instances.is_empty() {
-        let time_zone = instances.iter().find_map(|instance| instance.row.time_zone.as_deref());
-        counts.push(format!("at {}", local_time(notification.at as i64, time_zone)));
-    }
-    let name = rule.title.as_deref().map_or_else(|| rule.name.clone(), harmless);
-    format!("{mark}{name}{condition}: {}", counts.join(", "))
+    let count = match sites {
+        Some(sites) if sites < firing => format!("{firing} firing ({})", plural(sites, "site")),
+        _ => format!("{firing} firing"),
+    };
+    let time = local_time(*at as i64, instances.iter().find_map(|instance| instance.row.time_zone.as_deref()));
+    let name = harmless(rule.title.as_ref().unwrap_or(&rule.name));
+    format!("{name}{condition}: {}{count}, at {time}", at_least(overview))
 }
 
-/// Appends as many lines as fit before the byte `end`, and the number of the others.
-fn append_list(text: &mut String, lines: &[String], end: usize) {
-    for (position, line) in lines.iter().enumerate() {
+/// Appends as many lines as fit before the byte `end`, and the number of the others and of those `omitted` earlier.
+fn append_list(text: &mut String, lines: &[String], omitted: usize, end: usize) {
+    let mut more = lines.len() + omitted;
+    for line in lines {
         let line = format!("\n• {}", harmless(line));
         if text.len() + line.len() + MORE_BYTES > end {
-            text.push_str(&format!("\nand {} more", lines.len() - position));
-            return;
+            break;
         }
         text.push_str(&line);
+        more -= 1;
+    }
+    if more > 0 {
+        text.push_str(&format!("\nand {more} more"));
     }
 }
 
@@ -180,7 +165,7 @@ fn finding(template: Template, row: &Row, now_ms: u64) -> Option<String> {
     Some(match template {
         Template::Aqi { index, .. } => {
             let rating = rating(index, row, now_ms)?;
-            match integer(row, "warning_aqi").and_then(|aqi| category(index, aqi)) {
+            match row.integer("warning_aqi").and_then(|aqi| category(index, aqi)) {
                 Some(warned) => format!("the latest readings here or nearby are {} (average: {rating})", warned.name),
                 None => rating,
             }
@@ -234,7 +219,7 @@ fn ending(template: Option<Template>, instance: &Instance, now_ms: u64) -> Strin
     };
     let lasted = format_duration(now_ms.saturating_sub(instance.started_at) / 1000);
     let text = join([format!("Ended after {lasted}"), subject], ": ");
-    if has_ended_unmeasured(template, instance) {
+    if matches!(template, Some(Template::Aqi { .. })) && instance.is_row() && !row.has_fresh_index() {
         return format!("{text} has no usable value, so the air may still be polluted");
     }
     text
@@ -263,21 +248,13 @@ fn values(row: &Row) -> String {
     pairs.join(", ")
 }
 
-fn integer(row: &Row, column: &str) -> Option<i64> {
-    row.values.get(column)?.as_i64()
-}
-
-fn worst_index(row: &Row) -> Option<i64> {
-    integer(row, "aqi").max(integer(row, "warning_aqi"))
-}
-
 /// Returns the category whose advice suits a row. Only PM2.5 may reassure, because other pollutants hardly show smoke.
-fn advised_category(index: AirIndex, row: &Row) -> Option<&'static Category> {
-    let number = index.scale().category_number(worst_index(row)?)?;
+fn advised_category(index: AirIndex, row: &Row) -> Option<i8> {
+    let number = index.scale().category_number(row.worst_index()?)?;
     if is_reassuring(index, number) && row.labels.get("parameter")? != "PM2.5" {
         return None;
     }
-    index.scale().category(number)
+    Some(number)
 }
 
 fn category(index: AirIndex, aqi: i64) -> Option<&'static Category> {
@@ -363,6 +340,7 @@ fn harmless(line: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use overlay_cluster::alerts::{Alert, Evaluation, Pages};
     use serde_json::json;
 
     use super::*;
@@ -386,6 +364,8 @@ mod tests {
             webhook: None,
             is_public_only: false,
             team: None,
+            sites: Vec::new(),
+            paused_until: None,
         }
     }
 
@@ -393,11 +373,19 @@ mod tests {
     fn instance(labels: Value, values: Value) -> Instance {
         let mut row = Row::new(serde_json::from_value(labels).unwrap(), serde_json::from_value(values).unwrap());
         row.time_zone = Some("America/Los_Angeles".to_owned());
-        Instance { id: String::new(), kind: InstanceKind::Row, row, started_at: NOW_MS - 190 * 60_000, ended_at: None }
+        let started_at = NOW_MS - 190 * 60_000;
+        Instance {
+            id: String::new(),
+            kind: InstanceKind::Row,
+            row,
+            announced_category: None,
+            started_at,
+            ended_at: None,
+        }
     }
 
     fn smoky(name: &str, aqi: u32, value: f64) -> Instance {
-        let labels = json!({"site_id": "s1", "site_name": name, "parameter": "PM2.5", "unit": "UG/M3"});
+        let labels = json!({"site_id": name, "site_name": name, "parameter": "PM2.5", "unit": "UG/M3"});
         instance(labels, json!({"aqi": aqi, "value": value}))
     }
 
@@ -405,9 +393,12 @@ mod tests {
         Instance { ended_at: Some(NOW_MS), ..instance }
     }
 
-    fn notification(instances: Vec<Instance>, firing: usize) -> Notification {
-        let link = Some(Link::Public(PUBLIC.to_owned()));
-        Notification { at: NOW_MS, instances, firing, sites: None, link }
+    /// Returns the notification of a town of three sites, in which the started `instances` are all that fire.
+    fn notification(instances: Vec<Instance>) -> Notification {
+        let (ended, firing): (Vec<_>, Vec<_>) = instances.into_iter().partition(|it| it.ended_at.is_some());
+        let evaluation = Evaluation { sites_measured: Some(3), ..Evaluation::default() };
+        let pages = Pages { console: None, public: Some(PUBLIC.to_owned()), title: Some("Air in our town".to_owned()) };
+        Alert::new(rule(SMOKE)).notification(&firing, ended, &firing, &evaluation, &pages, NOW_MS)
     }
 
     #[test]
@@ -415,25 +406,24 @@ mod tests {
         let instances = vec![smoky("Park", 128, 46.5), ended(smoky("Farm", 102, 36.0)), smoky("Library", 168, 80.0)];
         let advice = AirIndex::Us.scale().categories[3].advice;
         let expected = format!(
-            "watch (US AQI of 101 or more): 2 began, 1 ended, 5 firing, at 2026-06-02 14:05 PDT
+            "Air in our town is unhealthy for sensitive groups, and is unhealthy at 1 site
 • Library: Unhealthy, US AQI 168, PM2.5 80 µg/m³
 • Park: Unhealthy for Sensitive Groups, US AQI 128, PM2.5 46.5 µg/m³
 • Ended after 3 h 10 min: Farm, PM2.5
+watch (US AQI of 101 or more): 2 firing, at 2026-06-02 14:05 PDT
 Unhealthy: {advice} (Source: US Environmental Protection Agency)
 {PUBLIC}"
         );
-        assert_eq!(message(&rule(SMOKE), &notification(instances, 5), Purpose::Change), expected);
+        assert_eq!(message(&rule(SMOKE), &notification(instances), Purpose::Change), expected);
     }
 
     #[test]
     fn a_message_gives_the_age_of_a_stale_value_and_counts_a_site_once() {
         let mut farm = smoky("Farm", 168, 80.0);
         farm.row.values.insert("last_seen".to_owned(), json!("2026-06-02T08:05:00Z"));
-        let mut alert = overlay_cluster::alerts::Alert::new(rule(SMOKE));
-        alert.instances = vec![farm.clone(), smoky("Farm", 101, 35.5)];
-        let notification = alert.notification(vec![farm], &overlay_cluster::alerts::Pages::default(), NOW_MS);
-        let text = message(&alert.rule, &notification, Purpose::Change);
-        assert!(text.contains("1 began, 2 firing (1 site), at"), "{text}");
+        let text = message(&rule(SMOKE), &notification(vec![farm, smoky("Farm", 101, 35.5)]), Purpose::Change);
+        assert!(text.starts_with("Air in our town is unhealthy at 1 site of 3\n"), "{text}");
+        assert!(text.contains(": 2 firing (1 site), at"), "{text}");
         assert!(text.contains("• Farm: last reading 13 h ago was Unhealthy, US AQI 168, PM2.5 80 µg/m³\n"), "{text}");
     }
 
@@ -443,12 +433,15 @@ Unhealthy: {advice} (Source: US Environmental Protection Agency)
         park.row.values.insert("warning_aqi".to_owned(), json!(168));
         let mut farm = ended(smoky("Farm", 168, 80.0));
         farm.row.values.insert("aqi".to_owned(), Value::Null);
-        let text = message(&rule(SMOKE), &notification(vec![park, farm], 1), Purpose::Change);
-        let expected = "1 began, 1 ended (1 without a usable value), 1 firing, at 2026-06-02 14:05 PDT
+        let text = message(&rule(SMOKE), &notification(vec![park, farm.clone()]), Purpose::Change);
+        let expected = "Air in our town is unhealthy at 1 site of 3
 • Park: the latest readings here or nearby are Unhealthy (average: Moderate, US AQI 62, PM2.5 15 µg/m³)
 • Ended after 3 h 10 min: Farm, PM2.5 has no usable value, so the air may still be polluted
+watch (US AQI of 101 or more): 1 firing, at 2026-06-02 14:05 PDT
 Unhealthy: ";
-        assert!(text.contains(expected), "{text}");
+        assert!(text.starts_with(expected), "{text}");
+        let text = message(&rule(SMOKE), &notification(vec![farm]), Purpose::Change);
+        assert!(text.starts_with("Air in our town may still be polluted\n"), "{text}");
     }
 
     #[test]
@@ -497,14 +490,14 @@ Unhealthy: ";
     #[test]
     fn a_long_message_counts_the_instances_that_it_omits() {
         for name in ["Park".to_owned(), "森".repeat(500), "@".repeat(500)] {
-            let mut instances: Vec<Instance> = (0..250).map(|number| smoky(&name, 101 + number, 50.0)).collect();
-            instances.extend((0..250).map(|_| ended(smoky(&name, 101, 50.0))));
-            let text = message(&rule(SMOKE), &notification(instances, 250), Purpose::Change);
+            let mut instances: Vec<Instance> = (0..2000).map(|number| smoky(&name, 2100 - number, 50.0)).collect();
+            instances.extend((0..2000).map(|_| ended(smoky(&name, 101, 50.0))));
+            let text = message(&rule(SMOKE), &notification(instances), Purpose::Change);
             assert!(text.len() <= 2000 && text.ends_with(PUBLIC), "{text}");
-            assert!(text.lines().nth(1).unwrap().contains("Hazardous, US AQI 350"), "{text}");
+            assert!(text.lines().nth(1).unwrap().contains("Hazardous, US AQI 2100"), "{text}");
             let more = text.lines().filter_map(|line| line.strip_prefix("and ")?.strip_suffix(" more"));
             let omitted: usize = more.map(|count| count.parse::<usize>().unwrap()).sum();
-            assert_eq!(text.matches('•').count() + omitted, 500, "{text}");
+            assert_eq!(text.matches('•').count() + omitted, 4000, "{text}");
             assert!(text.contains("Ended after"), "{text}");
         }
     }
@@ -526,7 +519,7 @@ Unhealthy: ";
     fn a_private_site_is_named_only_beside_a_link_to_the_console() {
         let mut home = smoky("The Millers", 168, 80.0);
         home.row.is_private = true;
-        let mut notification = notification(vec![home.clone(), ended(home)], 1);
+        let mut notification = notification(vec![home.clone(), ended(home)]);
         let public = message(&rule(SMOKE), &notification, Purpose::Change);
         assert_eq!((public.matches("A private site").count(), public.contains("Millers")), (2, false));
         notification.link = Some(Link::Console("https://example.org/#/alerts".to_owned()));
@@ -534,18 +527,30 @@ Unhealthy: ";
     }
 
     #[test]
+    fn a_message_on_stale_data_says_so_and_neither_names_sites_nor_reassures() {
+        let mut all_clear = notification(vec![ended(smoky("Farm", 102, 36.0))]);
+        assert!(message(&rule(SMOKE), &all_clear, Purpose::Change).starts_with("Air in our town has improved\n"));
+        all_clear.overview.is_stale = true;
+        let text = message(&rule(SMOKE), &all_clear, Purpose::Change);
+        assert!(text.starts_with("Air in our town may still be polluted\n"), "{text}");
+        assert!(text.contains("\nSome readings may be missing.\n") && !text.contains("Farm"), "{text}");
+    }
+
+    #[test]
     fn an_all_clear_says_that_a_sensor_can_miss_smoke() {
-        let all_clear = notification(vec![ended(smoky("Farm", 20, 3.6))], 0);
+        let all_clear = notification(vec![ended(smoky("Farm", 20, 3.6))]);
         assert!(message(&rule(SMOKE), &all_clear, Purpose::Change).contains("can miss smoke"));
         assert!(!message(&rule(None), &all_clear, Purpose::Change).contains("can miss smoke"));
     }
 
     #[test]
     fn tests_and_problems_are_marked() {
-        let empty = message(&rule(None), &notification(Vec::new(), 0), Purpose::Test);
-        assert_eq!(empty, format!("TEST of the alert watch: none firing\n{PUBLIC}"));
+        let empty = message(&rule(None), &notification(Vec::new()), Purpose::Test);
+        assert_eq!(empty, format!("TEST: watch: no matching rows\nwatch: 0 firing, at 2026-06-02 21:05 UTC\n{PUBLIC}"));
         let stale = Instance { kind: InstanceKind::NoData, ..instance(json!({}), json!({"message": "no row"})) };
-        let text = message(&rule(None), &notification(vec![stale], 0), Purpose::Change);
-        assert_eq!(text, format!("watch: cannot be evaluated, at 2026-06-02 14:05 PDT\n• No data: no row\n{PUBLIC}"));
+        let mut notification = notification(vec![stale]);
+        notification.overview.has_problem = true;
+        let text = message(&rule(None), &notification, Purpose::Change);
+        assert!(text.starts_with("watch: cannot be evaluated\n• No data: no row\n"), "{text}");
     }
 }

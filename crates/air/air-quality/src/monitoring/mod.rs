@@ -1,19 +1,23 @@
 //! The statements of the alert templates and of the public page. They read only the views of a table.
 
 pub mod alert_text;
+mod headline;
 pub mod public_hours;
 pub mod public_sites;
+
+use std::collections::BTreeMap;
 
 use overlay_air_rules::HOUR_S;
 use overlay_air_rules::silence::WRONG_CLOCK_S;
 use overlay_air_rules::site_status::SiteStatus;
 use overlay_air_rules::stuck::SPREAD_MAX;
-use overlay_cluster::alerts::{AlertRule, Instance, SITE_ID, Template};
+use overlay_cluster::alerts::{AlertRule, Instance, Row, SITE_ID, Template};
 use overlay_core::TableSchema;
 use overlay_core::air_index::AirIndex;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::quote::{identifier, literal};
+use serde_json::Value;
 
 use crate::model::layout::has_views;
 use crate::model::site_tables::has_status;
@@ -57,7 +61,8 @@ pub fn check_views(table: &str, schema: &TableSchema) -> Result<(), MonitoringEr
     Err(MonitoringError::NoViews { table: table.to_owned(), advice: advice(table, schema) })
 }
 
-/// Returns the statement of a template, and the one that checks whether the data is of use for it.
+/// Returns the statement of a template, and the one that checks whether the data is of use for it. If `sites` is not
+/// empty, both cover only those.
 ///
 /// # Errors
 /// Fails if an option of the template is out of range.
@@ -65,15 +70,47 @@ pub fn alert_statements(
     table: &str,
     template: Template,
     stale_after_s: u32,
+    sites: &[String],
 ) -> Result<(String, Option<String>), MonitoringError> {
-    Ok(match template {
+    let (sql, check) = match template {
         Template::Silent { seconds } => (silent_sites(table, seconds), None),
         Template::Aqi { index, lowest } => {
-            (high_aqi(table, index, lowest, &[])?, Some(missing_aqi(table, index, stale_after_s)))
+            (high_aqi(table, index, lowest, false)?, Some(missing_aqi(table, index, stale_after_s, sites)))
         }
         Template::Stuck { seconds } => (stuck_values(table, seconds)?, None),
         Template::Health => (sensor_problems(table), None),
-    })
+    };
+    Ok((worst_first(&sql, template, sites), check))
+}
+
+/// Limits the statement of a template to `sites`, and orders it so that a limit cuts off the least bad rows.
+fn worst_first(sql: &str, template: Template, sites: &[String]) -> String {
+    let severity = match template {
+        Template::Silent { .. } => "last_seen NULLS FIRST, ",
+        Template::Aqi { .. } => "greatest(aqi, warning_aqi) DESC NULLS LAST, ",
+        Template::Stuck { .. } => "",
+        Template::Health => "removes_values DESC NULLS LAST, ",
+    };
+    format!("SELECT * FROM (\n{sql}\n) AS found WHERE {} ORDER BY {severity}site_id", is_watched(sites))
+}
+
+/// Returns the condition that a row is of one of `sites`, or of any site if there are none.
+fn is_watched(sites: &[String]) -> String {
+    if sites.is_empty() { "true".to_owned() } else { format!("site_id::text IN ({})", literals(sites)) }
+}
+
+fn literals(texts: &[String]) -> String {
+    Vec::from_iter(texts.iter().map(|text| literal(text))).join(", ")
+}
+
+/// Selects the `site_id` and `site_name` of the sites that have one of `names` as either.
+pub fn named_sites(table: &str, names: &[String]) -> String {
+    format!(
+        "SELECT site_id, site_name FROM {}(skip_lost => true) WHERE {} OR site_name IN ({})",
+        view(table, "site_states"),
+        is_watched(names),
+        literals(names)
+    )
 }
 
 /// Selects the sites that have had no reading for `seconds`, and those whose silence a reading from the future would hide.
@@ -112,34 +149,30 @@ pub fn silence_digest(table: &str, seconds: u32) -> String {
 /// Selects the outdoor and private sites, and their pollutants, whose current `index` or own warning is at least
 /// `lowest`. `last_seen` is NULL unless the value is stale.
 ///
-/// Those that are `firing` remain within the [`HYSTERESIS`], and while their neighbours reach `lowest`. One that loses its
-/// index or becomes stale is selected once more, so that its end is not reported as clean air. For that reason, PM2.5
-/// also remains while only its latest readings are unusable.
+/// With `has_hysteresis`, it also selects the rows with which an instance may continue, for [`retain_firing`].
 ///
 /// # Errors
 /// Fails if the index never reaches `lowest`.
-fn high_aqi(table: &str, index: AirIndex, lowest: u32, firing: &[Instance]) -> Result<String, MonitoringError> {
+fn high_aqi(table: &str, index: AirIndex, lowest: u32, has_hysteresis: bool) -> Result<String, MonitoringError> {
     if let Some(highest) = index.highest()
         && lowest > highest
     {
         return Err(MonitoringError::UnreachableIndex { label: index.scale().label, lowest, highest });
     }
     let mut condition = reaches(lowest);
-    let (rated, unrated): (Vec<_>, Vec<_>) = firing.iter().partition(|it| alert_text::has_fresh_index(&it.row));
-    let name = literal(index.scale().name);
-    let raised = format!("hourly_index({name}, parameter, greatest(value, latest) / {HYSTERESIS}, unit)");
-    let remains = format!("greatest(warning_aqi, {raised}) >= {lowest}");
-    if let Some(is_firing) = is_one_of(&rated) {
+    let mut columns = String::new();
+    if has_hysteresis {
+        let name = literal(index.scale().name);
+        let raised = format!("hourly_index({name}, parameter, greatest(value, latest) / {HYSTERESIS}, unit)");
+        let remains = format!("greatest(warning_aqi, {raised}) >= {lowest}");
         let is_unknown = "aqi IS NULL OR is_stale OR (parameter = 'PM2.5' AND latest IS NULL)";
-        condition = format!("{condition}\n  OR ({is_firing} AND ({is_unknown} OR {remains}))");
-    }
-    if let Some(is_firing) = is_one_of(&unrated) {
-        condition = format!("{condition}\n  OR ({is_firing} AND {remains})");
+        columns = format!(", ({condition}) AS starts, ({remains}) AS remains");
+        condition = format!("{condition} OR (parameter <> 'PM1' AND ({is_unknown} OR {remains}))");
     }
     // The status in `TABLE_current` is that of the last reading, which can precede the site's retirement.
     Ok(format!(
         "SELECT site_id, site.site_name, time_zone, (is_public AND {is_public_hour}) IS NOT TRUE AS is_private,
-  parameter, unit, value, aqi, warning_aqi, CASE WHEN is_stale THEN last_utc END AS last_seen
+  parameter, unit, value, aqi, warning_aqi, CASE WHEN is_stale THEN last_utc END AS last_seen{columns}
 FROM {} AS air {}
 WHERE ({condition}) AND {is_ambient_hour} AND is_ambient IS NOT FALSE",
         bridged(table, index, ALERT_HOURS),
@@ -160,10 +193,11 @@ pub fn all_clear(rule: &AlertRule) -> Option<String> {
     let Some(Template::Aqi { index, lowest }) = rule.template else { return None };
     // No index rates PM1, which is a third of the work for most sensors.
     Some(format!(
-        "SELECT 1 AS is_clear FROM {} WHERE parameter <> 'PM1'
+        "SELECT 1 AS is_clear FROM {} WHERE parameter <> 'PM1' AND {}
 HAVING count(aqi) FILTER (WHERE last_utc >= now() - INTERVAL '{} hours') > 0
   AND count(CASE WHEN ({}) AND {} THEN 1 END) = 0",
         bridged(rule.table.as_deref()?, index, ALERT_HOURS),
+        is_watched(&rule.sites),
         recent_hours(rule.stale_after_s),
         reaches(lowest),
         has_status("site_status", SiteStatus::is_ambient),
@@ -176,29 +210,19 @@ fn recent_hours(stale_after_s: u32) -> u32 {
     if stale_after_s == 0 { ALERT_HOURS } else { stale_after_s.div_ceil(3600) + 1 }
 }
 
-/// Returns the condition that a row has the site and the parameter of one of `instances`, unless none has those labels.
-fn is_one_of(instances: &[&Instance]) -> Option<String> {
-    let mut keys = Vec::new();
-    for Instance { row, .. } in instances {
-        if let Some((site, parameter)) = row.labels.get(SITE_ID).zip(row.labels.get("parameter")) {
-            keys.push(literal(&format!("{site} {parameter}")));
-        }
-    }
-    if keys.is_empty() {
-        return None;
-    }
-    Some(format!("concat_ws(' ', site_id::text, parameter::text) IN ({})", keys.join(", ")))
-}
-
-/// Selects a `problem` unless some site has an index from the last `seconds`, or from the last day if that is 0.
-fn missing_aqi(table: &str, index: AirIndex, seconds: u32) -> String {
+/// Selects a `problem` unless one of `sites` has an index from the last `seconds`, or from the last day if that is 0. Also
+/// counts the `sites` whose index could fire.
+fn missing_aqi(table: &str, index: AirIndex, seconds: u32, sites: &[String]) -> String {
     let hours = recent_hours(seconds);
     let problem = format!("no site has a recent {}; see the column status of {table}_current", index.scale().label);
     format!(
-        "SELECT {} AS problem FROM {}
-HAVING count(aqi) FILTER (WHERE last_utc >= now() - INTERVAL '{hours} hours') = 0",
+        "SELECT CASE WHEN count(aqi) FILTER (WHERE last_utc >= now() - INTERVAL '{hours} hours') = 0 THEN {} END AS problem,
+  count(DISTINCT CASE WHEN aqi IS NOT NULL AND {} THEN site_id::text END) AS sites
+FROM {} WHERE {}",
         literal(&problem),
-        bridged(table, index, hours.clamp(ALERT_HOURS, current::HOURS_MAX))
+        has_status("site_status", SiteStatus::is_ambient),
+        bridged(table, index, hours.clamp(ALERT_HOURS, current::HOURS_MAX)),
+        is_watched(sites),
     )
 }
 
@@ -245,21 +269,39 @@ FROM {} AS health {}",
 pub fn upgrade(rule: &AlertRule) -> AlertRule {
     let Some(table) = rule.table.as_deref() else { return rule.clone() };
     let Some(template) = rule.template else { return rule.clone() };
-    match alert_statements(table, template, rule.stale_after_s) {
+    match alert_statements(table, template, rule.stale_after_s, &rule.sites) {
         Ok((sql, check)) => AlertRule { sql, check, ..rule.clone() },
         Err(_) => rule.clone(),
     }
 }
 
-/// Returns `rule` with the statement for its next evaluation, which for a high index depends on the `firing` instances.
+/// Returns `rule` with the statement for its next evaluation, whose rows must then pass [`retain_firing`].
 pub fn with_hysteresis(rule: &AlertRule, firing: &[Instance]) -> AlertRule {
-    if let Some(Template::Aqi { index, lowest }) = rule.template
+    if let Some(template @ Template::Aqi { index, lowest }) = rule.template
         && let Some(table) = &rule.table
-        && let Ok(sql) = high_aqi(table, index, lowest, firing)
+        && let Ok(sql) = high_aqi(table, index, lowest, firing.iter().any(Instance::is_row))
     {
-        return AlertRule { sql, ..rule.clone() };
+        return AlertRule { sql: worst_first(&sql, template, &rule.sites), ..rule.clone() };
     }
     rule.clone()
+}
+
+/// Keeps the rows of a high index that start an instance, or continue one that is `firing`.
+///
+/// An instance remains within the [`HYSTERESIS`], and while its neighbours reach the threshold. One that loses its index or
+/// becomes stale is kept once more, so that its end is not reported as clean air. For that reason, PM2.5 also remains while
+/// only its latest readings are unusable.
+pub fn retain_firing(rule: &AlertRule, rows: &mut Vec<Row>, firing: &[Instance]) {
+    if !matches!(rule.template, Some(Template::Aqi { .. })) {
+        return;
+    }
+    let key = |row: &Row| [SITE_ID, "parameter"].map(|label| row.labels.get(label).cloned());
+    let has_index = BTreeMap::from_iter(firing.iter().map(|it| (key(&it.row), it.row.has_fresh_index())));
+    rows.retain_mut(|row| {
+        let Some(starts) = row.values.remove("starts") else { return true };
+        let remains = row.values.remove("remains") == Some(Value::Bool(true));
+        starts == true || has_index.get(&key(row)).is_some_and(|&has_index| has_index || remains)
+    });
 }
 
 /// Selects the public sites that have a position and a pollutant in the last week, in order, for [`public_sites::read`].
@@ -351,8 +393,10 @@ mod tests {
             webhook: None,
             is_public_only: false,
             team: None,
+            sites: Vec::new(),
+            paused_until: None,
         };
-        let (sql, check) = alert_statements("air", template, 3600).unwrap();
+        let (sql, check) = alert_statements("air", template, 3600, &[]).unwrap();
         assert_eq!(upgrade(&stored), AlertRule { sql, check, ..stored.clone() });
         let own = AlertRule { is_template: false, template: None, ..stored };
         assert_eq!(upgrade(&own), own);

@@ -3,38 +3,37 @@
 //! The transitions of an evaluation and their one notification are committed together, and the notification is removed
 //! only after its delivery (the transactional outbox pattern). A new Leader therefore loses none, and one that it repeats
 //! has the same id. New values alone change only the Leader's [`Sightings`], which are not stored.
+//!
+//! Rows come worst first. The Leader follows all of them, while the catalog and each notification keep only the first.
+
+mod transitions;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use overlay_core::Team;
 use overlay_core::air_index::AirIndex;
+use overlay_core::observations::AQI;
 use overlay_core::site_edits::SITE_NAME;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use xxhash_rust::xxh3::xxh3_64;
 
+pub use self::transitions::Sightings;
 use crate::tables::names::ALERT_PREFIX;
 use crate::tables::objects::Object;
 
-/// The maximum number of firing rows of an alert.
+/// The maximum number of rows that are read from a result: two pollutants at each of the 10,000 sites of a public page.
+pub const ROWS_MAX: usize = 20_000;
+/// The maximum number of instances that are stored or listed, and of the starts and of the ends in a notification.
 pub const INSTANCES_MAX: usize = 250;
-/// The maximum size of the instances as JSON. With the outbox and the statement, they must fit in a schema of 256 KiB.
+/// The maximum size of those instances as JSON. With the outbox and the statement, they must fit in a schema of 256 KiB.
 const INSTANCE_BYTES_MAX: usize = 72 << 10;
 /// The maximum size of the outbox as JSON. It has room for the start and the end of all instances.
 const OUTBOX_BYTES_MAX: usize = 160 << 10;
-/// The maximum length of the description of a problem, in characters.
-const MESSAGE_CHARS_MAX: usize = 500;
 /// How long a notification is retried: one day.
 const RETRY_MS_MAX: u64 = 86_400_000;
-/// The age beyond which polluted air is announced again by a Leader that has not seen it yet: one day.
-const UNSEEN_EPISODE_MS_MAX: u64 = 86_400_000;
-/// The maximum length of a site's name, in characters.
+/// The maximum length of a site's name or a page's title, in characters.
 const NAME_CHARS_MAX: usize = 60;
-/// How long a row that can hover at a threshold must be absent before it ends: five readings of a usual sensor.
-const ABSENCE_S: u32 = 600;
-/// The bounds of that time, in evaluations.
-const ABSENCES_MIN: u32 = 2;
-const ABSENCES_MAX: u32 = 10;
 
 /// The label of a site. Beside it, `site_name` and `time_zone` are no labels.
 pub const SITE_ID: &str = "site_id";
@@ -67,6 +66,12 @@ pub struct AlertRule {
     pub is_public_only: bool,
     /// The team that is billed.
     pub team: Option<Team>,
+    /// The IDs of the sites to which the template is limited. If there are none, it covers all.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub sites: Vec<String>,
+    /// The Unix time in milliseconds before which no notification is made.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub paused_until: Option<u64>,
 }
 
 /// A template with its options.
@@ -83,12 +88,16 @@ pub enum Template {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Alert {
     pub rule: AlertRule,
-    /// The firing instances, oldest first, with their rows as of the last change. At most one is not a row.
+    /// The worst firing instances, with their rows as of the last change. At most one is not a row.
     pub instances: Vec<Instance>,
     /// The undelivered notifications, oldest first.
     pub outbox: VecDeque<Notification>,
     /// The number of notifications that were given up.
     pub dropped: u64,
+    /// The time since which the receiver has heard of nothing, because of a pause or because it is new. The next
+    /// evaluation outside a pause announces all that fires.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub muted_since: Option<u64>,
 }
 
 impl Object for Alert {
@@ -116,7 +125,7 @@ impl Object for Alert {
 pub struct Notification {
     /// The time of the evaluation, in Unix milliseconds.
     pub at: u64,
-    /// The instances that started, and those that ended, which have `ended_at`.
+    /// The instances that started or worsened, and those that ended, which have `ended_at`.
     pub instances: Vec<Instance>,
     /// The number of rows that fire afterwards.
     pub firing: usize,
@@ -124,6 +133,26 @@ pub struct Notification {
     pub sites: Option<usize>,
     /// The page to which the message leads. It is stored so that another Leader repeats the same message.
     pub link: Option<Link>,
+    #[serde(default)]
+    pub overview: Overview,
+}
+
+/// What a notification says beyond its instances.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Overview {
+    /// The numbers of firing and of ended instances for which the notification had no room.
+    pub omitted_firing: usize,
+    pub omitted_ended: usize,
+    /// The categories of a high index in ascending order, each with the number of firing sites whose worst it is.
+    pub sites_by_category: Vec<(i8, usize)>,
+    /// The title of the public page.
+    pub title: Option<String>,
+    /// The remaining fields describe the [`Evaluation`].
+    pub sites_measured: Option<usize>,
+    pub has_problem: bool,
+    pub is_stale: bool,
+    pub is_truncated: bool,
 }
 
 /// The URL of a page.
@@ -140,6 +169,8 @@ pub struct Pages {
     pub console: Option<String>,
     /// The public page of the table, if the alert is about the air.
     pub public: Option<String>,
+    /// The title of that page.
+    pub title: Option<String>,
 }
 
 /// One period in which a row was in the result, or in which the alert had a problem. Times are Unix milliseconds.
@@ -149,13 +180,16 @@ pub struct Instance {
     pub kind: InstanceKind,
     #[serde(flatten)]
     pub row: Row,
+    /// The category of a high index, from 1, above which the instance is announced again.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub announced_category: Option<i8>,
     pub started_at: u64,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ended_at: Option<u64>,
 }
 
 /// The reason why an instance fires.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum InstanceKind {
     Row,
@@ -185,82 +219,75 @@ pub struct Row {
 /// The result of running an alert's statement.
 #[derive(Debug, Clone, Default)]
 pub struct Evaluation {
+    /// The rows, the worst first, each with other labels.
     pub rows: Vec<Row>,
-    /// The reason why `rows` may be incomplete, with [`InstanceKind::NoData`] or [`InstanceKind::Error`].
+    /// The reason why a row that should fire may be absent, with [`InstanceKind::NoData`] or [`InstanceKind::Error`].
     pub problem: Option<(InstanceKind, String)>,
+    /// Whether unreachable members may have rows and edits that this node lacks.
+    pub is_stale: bool,
+    /// Whether the result has reached [`ROWS_MAX`].
+    pub is_truncated: bool,
+    /// The number of sites that have an index, if the alert watches that of all sites.
+    pub sites_measured: Option<usize>,
 }
 
-/// The rows of the firing instances as the Leader last saw them.
-///
-/// They also delay the end of an instance, as `keep_firing_for` does in Prometheus, so that a value that hovers at a
-/// threshold is one instance. An instance without a sighting ends at once, as after a change of the rule.
-#[derive(Debug, Clone, Default)]
-pub struct Sightings {
-    /// The number of evaluations in a row from which a row must be absent to end.
-    absences_to_end: u32,
-    by_id: BTreeMap<String, Sighting>,
+impl AlertRule {
+    /// Returns whether notifications are paused at a Unix time in milliseconds.
+    pub fn is_paused(&self, now_ms: u64) -> bool {
+        self.paused_until.is_some_and(|until| now_ms < until)
+    }
+
+    /// Returns the number of the category of a value, if the rule is about an index.
+    fn category(&self, value: Option<i64>) -> Option<i8> {
+        let Some(Template::Aqi { index, .. }) = self.template else { return None };
+        index.scale().category_number(value?)
+    }
 }
 
-#[derive(Debug, Clone)]
-struct Sighting {
-    row: Row,
-    /// The number of complete evaluations since.
-    absences: u32,
-    /// The number of evaluations since, complete or not.
-    evaluations: u32,
+impl Evaluation {
+    /// Keeps the first of the rows that have the same labels, and reports the others as an error.
+    pub fn remove_repeated_rows(&mut self) {
+        let mut seen = BTreeSet::new();
+        for row in self.rows.extract_if(.., |row| !seen.insert(row.labels.clone())) {
+            self.problem.get_or_insert_with(|| {
+                let labels = serde_json::json!(row.labels);
+                let message = format!(
+                    "several rows have the text columns {labels}, which must identify a row; select a key as text, such \
+                     as id::text"
+                );
+                (InstanceKind::Error, message)
+            });
+        }
+    }
+
+    /// Returns whether an absent row may end. On stale data, only that of a template may: it leaves the result because of
+    /// newer readings, or says that it has none. The row of another statement may only lack the readings of its period.
+    fn proves_absence(&self, rule: &AlertRule) -> bool {
+        self.problem.is_none() && !self.is_truncated && (!self.is_stale || rule.template.is_some())
+    }
 }
 
 impl Alert {
     /// Creates an alert that has not been evaluated.
     pub fn new(rule: AlertRule) -> Alert {
-        Alert { rule, instances: Vec::new(), outbox: VecDeque::new(), dropped: 0 }
+        Alert { rule, instances: Vec::new(), outbox: VecDeque::new(), dropped: 0, muted_since: None }
     }
 
-    /// Replaces the rule, and keeps the instances. A new webhook is told about those that fire.
-    pub fn redefine(&mut self, rule: AlertRule, pages: &Pages, now_ms: u64) {
+    /// Replaces the rule, and keeps the pause and the instances. A new webhook is told about those that fire.
+    pub fn redefine(&mut self, rule: AlertRule, now_ms: u64) {
         let is_new_webhook = rule.webhook != self.rule.webhook;
-        self.rule = rule;
+        self.rule = AlertRule { paused_until: self.rule.paused_until, ..rule };
         if is_new_webhook {
             for notification in &mut self.outbox {
                 notification.instances.retain(|instance| instance.ended_at.is_some());
+                notification.overview.omitted_firing = 0;
             }
             self.outbox.retain(|notification| !notification.instances.is_empty() && self.rule.webhook.is_some());
-            self.notify(self.instances.clone(), pages, now_ms);
+            self.muted_since.get_or_insert(now_ms);
         }
-        self.trim_outbox();
-    }
-
-    /// Starts and ends instances. If none does, it changes nothing unless a site was edited. While there is a problem no
-    /// row ends, because its absence proves nothing. `sightings` are those of the earlier evaluations.
-    pub fn apply(&mut self, evaluation: &Evaluation, sightings: &Sightings, pages: &Pages, now_ms: u64) {
-        let mut next = self.instances_after(evaluation, sightings, now_ms);
-        if !is_within_limits(&next) {
-            // Rows that are only waiting to end must not cause an error.
-            next = self.instances_after(evaluation, &Sightings::default(), now_ms);
-        }
-        let error = if is_within_limits(&next) {
-            repeated_labels(&evaluation.rows)
-        } else {
-            let kibibytes = INSTANCE_BYTES_MAX >> 10;
-            Some(format!("more than {INSTANCES_MAX} rows or {kibibytes} KiB are firing; group them in the statement"))
-        };
-        if let Some(message) = error {
-            let problem = Some((InstanceKind::Error, message));
-            next = self.instances_after(&Evaluation { rows: Vec::new(), problem }, &Sightings::default(), now_ms);
-        }
-        let mut changed: Vec<Instance> = missing_from(&self.instances, &next).cloned().collect();
-        for old in missing_from(&next, &self.instances) {
-            let has_restarted = next.iter().any(|new| new.kind == old.kind && new.row.labels == old.row.labels);
-            if !has_restarted {
-                changed.push(Instance { ended_at: Some(now_ms), ..sightings.current(old) });
-            }
-        }
-        // The next Leader may end an instance without seeing its row, and must know the site's name and whether it is private.
-        let has_edited_site = self.instances.iter().zip(&next).any(|(old, new)| old.row.site() != new.row.site());
-        if !changed.is_empty() || has_edited_site {
-            self.instances = next;
-            self.notify(changed, pages, now_ms);
-        }
+        // The air at a site that is no longer watched has not improved.
+        let sites = &self.rule.sites;
+        self.instances.retain(|it| sites.is_empty() || it.row.labels.get(SITE_ID).is_none_or(|id| sites.contains(id)));
     }
 
     /// Removes the notifications that were delivered. If `has_failed`, also gives up those that are too old.
@@ -272,60 +299,53 @@ impl Alert {
         self.trim_outbox();
     }
 
-    /// Returns a notification about `instances`. It leads to the console if one is a problem, which only that explains.
-    pub fn notification(&self, instances: Vec<Instance>, pages: &Pages, now_ms: u64) -> Notification {
+    /// Returns a notification about the `announced` and the `ended` instances, after which those in `firing` fire. If it
+    /// is only about a problem, it leads to the console, which explains that.
+    pub fn notification(
+        &self,
+        announced: &[Instance],
+        mut ended: Vec<Instance>,
+        firing: &[Instance],
+        evaluation: &Evaluation,
+        pages: &Pages,
+        now_ms: u64,
+    ) -> Notification {
+        // An end without a value is worse than one in clean air.
+        ended.sort_by_key(|instance| instance.row.has_fresh_index());
+        let kept_firing = within_limits(announced);
+        let kept_ended = within_limits(&ended);
+        let rows = Vec::from_iter(firing.iter().filter(|instance| instance.is_row()).map(|instance| &instance.row));
+        let mut categories = BTreeMap::new();
+        for row in &rows {
+            let worst = categories.entry(row.labels.get(SITE_ID)).or_insert(None);
+            *worst = self.rule.category(row.worst_index()).max(*worst);
+        }
+        let mut sites_by_category = BTreeMap::new();
+        for category in categories.values().flatten() {
+            *sites_by_category.entry(*category).or_default() += 1;
+        }
+        let overview = Overview {
+            omitted_firing: announced.len() - kept_firing.len(),
+            omitted_ended: ended.len() - kept_ended.len(),
+            sites_by_category: sites_by_category.into_iter().collect(),
+            title: pages.title.as_deref().map(shorten),
+            sites_measured: evaluation.sites_measured,
+            has_problem: evaluation.problem.is_some(),
+            is_stale: evaluation.is_stale,
+            is_truncated: evaluation.is_truncated,
+        };
+        let instances = [kept_firing, kept_ended].concat();
         let link = match &pages.public {
-            Some(url) if instances.iter().all(Instance::is_row) => Some(Link::Public(url.clone())),
+            Some(url) if instances.is_empty() || instances.iter().any(Instance::is_row) => {
+                Some(Link::Public(url.clone()))
+            }
             _ => pages.console.clone().map(Link::Console),
         };
-        let rows = self.instances.iter().filter(|instance| instance.is_row());
-        let sites: Option<BTreeSet<&String>> = rows.clone().map(|instance| instance.row.labels.get(SITE_ID)).collect();
-        Notification { at: now_ms, instances, firing: rows.count(), sites: sites.map(|ids| ids.len()), link }
+        let sites = if categories.contains_key(&None) { None } else { Some(categories.len()) };
+        Notification { at: now_ms, instances, firing: rows.len(), sites, link, overview }
     }
 
-    fn instances_after(&self, evaluation: &Evaluation, sightings: &Sightings, now_ms: u64) -> Vec<Instance> {
-        let Evaluation { rows, problem } = evaluation;
-        let mut instances = Vec::new();
-        for instance in &self.instances {
-            if !instance.is_row() {
-                if problem.as_ref().is_some_and(|(kind, _)| *kind == instance.kind) {
-                    instances.push(instance.clone());
-                }
-            } else if let Some(row) = instance.row.find_in(rows) {
-                // Lost rows can be a problem for ever, which must not hide the next episode.
-                let has_returned = problem.is_some() && sightings.would_have_ended(instance);
-                // Nor must an outage, during which the air may have been clean.
-                let may_have_returned = matches!(self.rule.template, Some(Template::Aqi { .. }))
-                    && !sightings.by_id.contains_key(&instance.id)
-                    && now_ms.abs_diff(instance.started_at) > UNSEEN_EPISODE_MS_MAX;
-                if !has_returned && !may_have_returned {
-                    instances.push(Instance { row: row.clone(), ..instance.clone() });
-                }
-            } else if problem.is_some() || sightings.outlasts_an_absence(instance) {
-                instances.push(sightings.current(instance));
-            }
-        }
-        let problem = problem.iter().map(|(kind, message)| {
-            let message = Value::String(message.chars().take(MESSAGE_CHARS_MAX).collect());
-            (*kind, Row { values: Map::from_iter([("message".to_owned(), message)]), ..Row::default() })
-        });
-        for (kind, row) in rows.iter().map(|row| (InstanceKind::Row, row.clone())).chain(problem) {
-            if !instances.iter().any(|instance| instance.kind == kind && instance.row.labels == row.labels) {
-                let id = xxh3_64(serde_json::json!([self.rule.name, kind, row.labels, now_ms]).to_string().as_bytes());
-                instances.push(Instance { id: format!("{id:016x}"), kind, row, started_at: now_ms, ended_at: None });
-            }
-        }
-        instances
-    }
-
-    fn notify(&mut self, instances: Vec<Instance>, pages: &Pages, now_ms: u64) {
-        if self.rule.webhook.is_some() && !instances.is_empty() {
-            let notification = self.notification(instances, pages, now_ms);
-            self.outbox.push_back(notification);
-            self.trim_outbox();
-        }
-    }
-
+    /// Drops the oldest notifications beyond the limit. The newest always fits, and describes all that fires.
     fn trim_outbox(&mut self) {
         let mut bytes: usize = self.outbox.iter().map(json_bytes).sum();
         while bytes > OUTBOX_BYTES_MAX
@@ -334,59 +354,6 @@ impl Alert {
             bytes -= json_bytes(&oldest);
             self.dropped += 1;
         }
-    }
-}
-
-impl Sightings {
-    /// Starts without sightings. A silence or a stuck value cannot return at once, so it ends without a delay.
-    pub fn new(rule: &AlertRule) -> Sightings {
-        let absences_to_end = match rule.template {
-            Some(Template::Silent { .. } | Template::Stuck { .. }) => 1,
-            _ => (ABSENCE_S / rule.interval_s.max(1)).clamp(ABSENCES_MIN, ABSENCES_MAX),
-        };
-        Sightings { absences_to_end, by_id: BTreeMap::new() }
-    }
-
-    /// Records an evaluation, unless its rows are too large. `instances` are those that fire after it.
-    pub fn record(&mut self, instances: &[Instance], evaluation: &Evaluation) {
-        let mut next = Sightings { absences_to_end: self.absences_to_end, by_id: BTreeMap::new() };
-        for instance in instances.iter().filter(|instance| instance.is_row()) {
-            if let Some(row) = instance.row.find_in(&evaluation.rows) {
-                next.by_id.insert(instance.id.clone(), Sighting { row: row.clone(), absences: 0, evaluations: 0 });
-            } else if let Some(earlier) = self.by_id.get(&instance.id) {
-                let absences = earlier.absences.saturating_add(u32::from(evaluation.problem.is_none()));
-                let evaluations = earlier.evaluations.saturating_add(1);
-                next.by_id.insert(instance.id.clone(), Sighting { row: earlier.row.clone(), absences, evaluations });
-            }
-        }
-        if is_within_limits(&next.all_current(instances)) {
-            *self = next;
-        }
-    }
-
-    /// Returns `instances` with their latest rows.
-    pub fn all_current(&self, instances: &[Instance]) -> Vec<Instance> {
-        instances.iter().map(|instance| self.current(instance)).collect()
-    }
-
-    /// Returns whether the row of an instance was absent from the last complete evaluation.
-    pub fn is_ending(&self, instance: &Instance) -> bool {
-        self.by_id.get(&instance.id).is_some_and(|sighting| sighting.absences > 0)
-    }
-
-    fn current(&self, instance: &Instance) -> Instance {
-        let row = self.by_id.get(&instance.id).map_or(&instance.row, |sighting| &sighting.row);
-        Instance { row: row.clone(), ..instance.clone() }
-    }
-
-    /// Returns whether a row has been absent for long enough to end, had the data been complete.
-    fn would_have_ended(&self, instance: &Instance) -> bool {
-        let evaluations_min = self.absences_to_end.max(ABSENCES_MIN);
-        self.by_id.get(&instance.id).is_some_and(|sighting| sighting.evaluations >= evaluations_min)
-    }
-
-    fn outlasts_an_absence(&self, instance: &Instance) -> bool {
-        self.by_id.get(&instance.id).is_some_and(|sighting| sighting.absences.saturating_add(1) < self.absences_to_end)
     }
 }
 
@@ -417,42 +384,48 @@ impl Row {
         let mut row = Row { labels, values, ..Row::default() };
         if row.labels.contains_key(SITE_ID) {
             let name = row.labels.remove(SITE_NAME).filter(|name| !name.trim().is_empty());
-            row.site_name = name.map(|name| name.chars().take(NAME_CHARS_MAX).collect());
+            row.site_name = name.as_deref().map(shorten);
             row.time_zone = row.labels.remove(TIME_ZONE);
             row.is_private = row.values.remove("is_private") == Some(Value::Bool(true));
         }
         row
     }
 
+    /// Returns the greater of the index and its warning, in the row of a high index.
+    pub fn worst_index(&self) -> Option<i64> {
+        self.integer(AQI).max(self.integer("warning_aqi"))
+    }
+
+    /// Returns whether the row of a high index has an index that is not stale.
+    pub fn has_fresh_index(&self) -> bool {
+        self.integer(AQI).is_some() && self.values.get("last_seen").is_none_or(Value::is_null)
+    }
+
+    /// Returns the value of a column, if it is an integer.
+    pub fn integer(&self, column: &str) -> Option<i64> {
+        self.values.get(column)?.as_i64()
+    }
+
     /// Returns the columns that describe the site.
     fn site(&self) -> (Option<&str>, Option<&str>, bool) {
         (self.site_name.as_deref(), self.time_zone.as_deref(), self.is_private)
     }
+}
 
-    /// Finds the row with the same labels.
-    fn find_in<'a>(&self, rows: &'a [Row]) -> Option<&'a Row> {
-        rows.iter().find(|row| row.labels == self.labels)
+/// Returns the first of `instances` for which there is room.
+fn within_limits(instances: &[Instance]) -> Vec<Instance> {
+    let mut kept = Vec::new();
+    let mut bytes_left = INSTANCE_BYTES_MAX;
+    for instance in instances.iter().take(INSTANCES_MAX) {
+        let Some(left) = bytes_left.checked_sub(json_bytes(instance)) else { break };
+        bytes_left = left;
+        kept.push(instance.clone());
     }
+    kept
 }
 
-/// Returns a message if two rows cannot be told apart.
-pub fn repeated_labels(rows: &[Row]) -> Option<String> {
-    let mut seen = BTreeSet::new();
-    let repeated = rows.iter().find(|row| !seen.insert(&row.labels))?;
-    Some(format!(
-        "several rows have the text columns {}, which must identify a row; select a key as text, such as id::text",
-        serde_json::json!(repeated.labels)
-    ))
-}
-
-/// Returns those of `instances` whose ids are not in `others`.
-fn missing_from<'a>(others: &'a [Instance], instances: &'a [Instance]) -> impl Iterator<Item = &'a Instance> {
-    instances.iter().filter(move |instance| others.iter().all(|other| other.id != instance.id))
-}
-
-fn is_within_limits(instances: &[Instance]) -> bool {
-    let rows = instances.iter().filter(|instance| instance.is_row());
-    rows.clone().count() <= INSTANCES_MAX && rows.map(json_bytes).sum::<usize>() <= INSTANCE_BYTES_MAX
+fn shorten(name: &str) -> String {
+    name.chars().take(NAME_CHARS_MAX).collect()
 }
 
 fn json_bytes<T: Serialize>(value: &T) -> usize {

@@ -61,11 +61,12 @@ impl Channels {
         let mut body = fields.clone();
         body["id"] = json!(id);
         body["text"] = json!(text);
-        body["omitted"] = json!(0);
+        let omitted = fields["omitted"].as_u64().unwrap_or(0) as usize;
+        body["omitted"] = json!(omitted);
         let mut status = Self::post(&client, destination, id, &body).await?;
         // A receiver such as ntfy limits the whole body, and would refuse this one for a day while later ones wait.
         if status == StatusCode::PAYLOAD_TOO_LARGE {
-            body["omitted"] = json!(fields[*details_field].as_array().map_or(0, Vec::len));
+            body["omitted"] = json!(omitted + fields[*details_field].as_array().map_or(0, Vec::len));
             body[*details_field] = json!([]);
             status = Self::post(&client, destination, id, &body).await?;
         }

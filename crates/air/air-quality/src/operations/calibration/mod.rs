@@ -16,13 +16,14 @@ use overlay_air_rules::names::parameter_name;
 use overlay_air_rules::{DAY_S, HOUR_S};
 use serde::Deserialize;
 
-use self::hours::{Window, parse_time, read};
+use self::hours::{Window, read};
 use self::reference::Search;
 use super::cluster::Cluster;
 use super::error::{OperationError, Result};
 use super::site;
 use super::tables::Tables;
 
+pub use self::hours::parse_time;
 pub(super) use self::reference::distance_sql;
 pub use self::store::{Calibration, list, list_retested};
 pub(crate) use overlay_air_rules::calibration::report::format_utc;

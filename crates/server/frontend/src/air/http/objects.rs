@@ -34,10 +34,11 @@ type Decoder = GzDecoder<Cursor<Bytes>>;
 #[derive(Clone)]
 pub(crate) struct FrameAncestors(pub String);
 
-pub(crate) fn routes() -> [(&'static str, MethodRouter<Arc<HttpFrontend>>); 6] {
+pub(crate) fn routes() -> [(&'static str, MethodRouter<Arc<HttpFrontend>>); 7] {
     [
         ("/api/v1/alerts", get(list_alerts)),
         ("/api/v1/alerts/{name}", post(change_alert).delete(change_alert)),
+        ("/api/v1/pause-alert/{name}", post(pause_alert).delete(pause_alert)),
         ("/public/{name}", get(page)),
         ("/api/v1/public", get(list_pages)),
         ("/api/v1/public/{name}", get(data)),
@@ -56,6 +57,15 @@ async fn change_alert(State(frontend): Frontend, head: Parts, body: Body) -> Out
     }
     let alert = read_json(body, "the body is not a valid alert").await?;
     forward(&frontend, head, ObjectRequest::AddAlert { name, alert }).await
+}
+
+async fn pause_alert(State(frontend): Frontend, head: Parts, body: Body) -> Outcome {
+    let name = last_segment(&head.uri).to_owned();
+    let mut pause = None;
+    if head.method != Method::DELETE {
+        pause = Some(read_json(body, "the body is not a valid pause").await?);
+    }
+    forward(&frontend, head, ObjectRequest::PauseAlert { name, pause }).await
 }
 
 pub(crate) async fn test_alert(State(frontend): Frontend, head: Parts) -> Outcome {

@@ -8,13 +8,14 @@ use overlay_cluster::alerts::{Alert, AlertRule, InstanceKind, Template};
 use overlay_cluster::notifications::NotificationSettings;
 use overlay_cluster::publications::{Publication, StreetMap};
 use overlay_cluster::tables::ChangeId;
+use overlay_cluster::tables::history::format_time;
 use overlay_cluster::tokens::AccessRole;
 use overlay_config::tile_origin;
 use overlay_core::TableSchema;
 use overlay_core::api::failure::Failure;
 use overlay_transport::cluster_key::ClusterKey;
 use overlay_transport::connector::SharedConnector;
-use overlay_transport::objects::{NewAlert, TestDelivery};
+use overlay_transport::objects::{NewAlert, Pause, TestDelivery};
 use overlay_transport::principal::Principal;
 
 use super::alerts::Alerts;
@@ -29,6 +30,8 @@ const ALERTS_MAX: usize = 50;
 const TITLE_BYTES_MAX: usize = 200;
 /// The maximum length of an alert's statement.
 const SQL_BYTES_MAX: usize = 8 << 10;
+/// The maximum length of the sites of an alert as JSON. Both statements of its template repeat them.
+const SITES_BYTES_MAX: usize = 4000;
 /// The maximum length of all public names of a page, with the IDs of their sites.
 const SITE_NAMES_BYTES_MAX: usize = 16_000;
 const INTERVAL_S: RangeInclusive<u32> = 1..=86_400;
@@ -50,18 +53,21 @@ impl AirManager {
     pub async fn change_alert(
         &self,
         name: &str,
-        new: Option<NewAlert>,
+        mut new: Option<NewAlert>,
         change: ChangeId,
         caller: &Principal,
     ) -> Result<(), Failure> {
-        check_name(name)?;
-        let role = if caller.may_tend() { AccessRole::Caretaker } else { AccessRole::Write };
-        require(caller, role, &format!("change the alert {name}"))?;
+        require_for_change(caller, name)?;
         if let Some(webhook) = new.as_ref().and_then(|new| new.webhook.as_ref()) {
             require(caller, AccessRole::Caretaker, &format!("set the webhook of {name}"))?;
             check_reach(caller, webhook).await?;
         }
         let keeps_webhook = new.as_ref().is_some_and(|new| new.keeps_webhook);
+        if let Some(new) = &mut new
+            && !new.sites.is_empty()
+        {
+            new.sites = self.site_ids(new).await?;
+        }
         let rule = new.map(|new| self.rule(name, new, caller)).transpose()?;
         if let Some(rule) = &rule
             && let Some((InstanceKind::Error, message)) = self.alerts.evaluate(rule).await.problem
@@ -70,8 +76,8 @@ impl AirManager {
         }
         let unix_ms = self.writer.node.membership.unix_ms();
         let update = update_object(&self.writer, name, change, caller, |existing: Option<Alert>, catalog| {
-            if existing.as_ref().is_some_and(|alert| alert.rule.webhook.is_some()) {
-                require(caller, AccessRole::Caretaker, &format!("change the alert {name}, which has a webhook"))?;
+            if let Some(alert) = &existing {
+                require_for_webhook(caller, alert)?;
             }
             match (existing, rule.clone()) {
                 (None, None) => Err(no_alert(name)),
@@ -86,16 +92,48 @@ impl AirManager {
                         rule.webhook.clone_from(&alert.rule.webhook);
                         rule.is_public_only = alert.rule.is_public_only;
                     }
-                    let pages = self.alerts.pages(&rule);
-                    if rule.webhook != alert.rule.webhook {
-                        alert.instances = self.alerts.current_instances(&alert);
-                    }
-                    alert.redefine(rule, &pages, unix_ms);
+                    alert.redefine(rule, unix_ms);
                     Ok(Some(alert))
                 }
             }
         });
         update.await
+    }
+
+    /// Pauses the notifications of an alert, or resumes them if `pause` is `None`.
+    pub async fn pause_alert(
+        &self,
+        name: &str,
+        pause: Option<Pause>,
+        change: ChangeId,
+        caller: &Principal,
+    ) -> Result<(), Failure> {
+        require_for_change(caller, name)?;
+        let unix_ms = self.writer.node.membership.unix_ms();
+        let paused_until = pause.map(|pause| match pause {
+            Pause::Until(until) => until,
+            Pause::ForS(seconds) => unix_ms + 1000 * u64::from(seconds),
+        });
+        if let Some(until) = paused_until.filter(|&until| until <= unix_ms) {
+            return Err(invalid(format!("the pause would end at {}; choose a future time", format_time(until))));
+        }
+        let update = update_object(&self.writer, name, change, caller, |existing: Option<Alert>, _| {
+            let mut alert = existing.ok_or_else(|| no_alert(name))?;
+            require_for_webhook(caller, &alert)?;
+            alert.rule.paused_until = paused_until;
+            Ok(Some(alert))
+        });
+        update.await
+    }
+
+    /// Returns the IDs of the sites to which a new alert is limited.
+    async fn site_ids(&self, new: &NewAlert) -> Result<Vec<String>, Failure> {
+        if new.sql.is_some() {
+            return Err(invalid("only a template can be limited to sites; select them in the statement"));
+        }
+        let ids = self.alerts.find_sites(self.with_views(new.table.as_deref())?, &new.sites).await?;
+        check_length("the list of sites", &serde_json::json!(ids).to_string(), SITES_BYTES_MAX)?;
+        Ok(ids)
     }
 
     /// Posts a test message to the webhook of an alert.
@@ -122,7 +160,9 @@ impl AirManager {
         };
         let stale_after_s = new.stale_after_s.unwrap_or(STALE_AFTER_S_DEFAULT);
         let (sql, check) = match template {
-            Some(template) => monitoring::alert_statements(self.with_views(table)?, template, stale_after_s)?,
+            Some(template) => {
+                monitoring::alert_statements(self.with_views(table)?, template, stale_after_s, &new.sites)?
+            }
             None => (new.sql.unwrap_or_default(), None),
         };
         check_length("the title", new.title.as_deref().unwrap_or_default(), TITLE_BYTES_MAX)?;
@@ -155,6 +195,8 @@ impl AirManager {
             is_public_only: new.webhook.is_some() && caller.caretaker_name().is_some(),
             webhook: new.webhook,
             team: caller.billed_team(None),
+            sites: new.sites,
+            paused_until: None,
         })
     }
 
@@ -227,6 +269,21 @@ impl AirManager {
         let schema = self.alerts.schema(table);
         schema.ok_or_else(|| invalid(format!("table \"{table:.64}\" does not exist; see `overlay table list`")))
     }
+}
+
+/// Checks the name of an alert, and that `caller` may change alerts.
+fn require_for_change(caller: &Principal, name: &str) -> Result<(), Failure> {
+    check_name(name)?;
+    let role = if caller.may_tend() { AccessRole::Caretaker } else { AccessRole::Write };
+    require(caller, role, &format!("change the alert {name}"))
+}
+
+/// Checks that `caller` may change an alert, if it has a webhook.
+fn require_for_webhook(caller: &Principal, alert: &Alert) -> Result<(), Failure> {
+    if alert.rule.webhook.is_none() {
+        return Ok(());
+    }
+    require(caller, AccessRole::Caretaker, &format!("change the alert {}, which has a webhook", alert.rule.name))
 }
 
 fn no_alert(name: &str) -> Failure {

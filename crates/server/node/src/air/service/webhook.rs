@@ -16,11 +16,14 @@ pub(super) fn compose(rule: &AlertRule, notification: &Notification, purpose: Pu
     }
     let has_started = notification.instances.iter().any(|instance| instance.ended_at.is_none());
     let link = notification.link.as_ref().map(|(Link::Console(url) | Link::Public(url))| url);
+    let overview = &notification.overview;
     let fields = json!({
         "alert": rule.name,
         "status": status_name(purpose, has_started || notification.firing > 0),
         "at": notification.at,
         "firing": notification.firing,
+        "is_complete": !overview.is_stale && !overview.has_problem,
+        "omitted": overview.omitted_firing + overview.omitted_ended,
         "link": link,
         "instances": instances,
     });

@@ -106,6 +106,9 @@ impl ObjectService for ObjectManager {
                 ObjectRequest::RemoveAlert { name } => {
                     fence.around(self.air.change_alert(&name, None, change, caller)).await?
                 }
+                ObjectRequest::PauseAlert { name, pause } => {
+                    fence.around(Box::pin(self.air.pause_alert(&name, pause, change, caller))).await?
+                }
                 ObjectRequest::TestAlert { name } => test = Some(Box::pin(self.air.test_alert(&name, caller)).await?),
                 ObjectRequest::Notifications(request) => {
                     require(caller, AccessRole::Admin, "manage the notifications")?;

@@ -1,13 +1,15 @@
 //! Runs the statements of an alert, and checks that their tables are fresh.
+//!
+//! An alert fires on the rows that this node has. Missing partitions are a problem, but an unreachable member alone is not.
 
 use std::time::Duration;
 
 use arrow::datatypes::{DataType, Field};
 use overlay_air_quality::health::REASON_COLUMN;
-use overlay_air_quality::monitoring::{alert_text, all_clear, silence_digest};
-use overlay_cluster::alerts::{
-    Alert, AlertRule, Evaluation, INSTANCES_MAX, InstanceKind, Row, Template, repeated_labels,
+use overlay_air_quality::monitoring::{
+    alert_text, all_clear, named_sites, retain_firing, silence_digest, with_hysteresis,
 };
+use overlay_cluster::alerts::{AlertRule, Evaluation, Instance, InstanceKind, ROWS_MAX, Row, SITE_ID, Template};
 use overlay_core::TableSchema;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::{FailureKind, Reason};
@@ -16,6 +18,7 @@ use overlay_core::api::table_scope::TableScope;
 use overlay_core::network::Network;
 use overlay_core::quote::identifier;
 use overlay_frontend::json_rows::{self, JsonRows};
+use overlay_membership::context::CONFIRMATION_TIMEOUT;
 use overlay_sql::views::names_read;
 use serde_json::Value;
 use tokio::time::Instant;
@@ -39,35 +42,77 @@ pub(super) struct KnownSilence {
 impl Alerts {
     /// Runs the statement of a rule, and checks that its tables are fresh.
     pub(in crate::air::service) async fn evaluate(&self, rule: &AlertRule) -> Evaluation {
-        self.evaluate_again(rule, &mut None).await
+        self.evaluate_again(rule, &[], &mut None).await
     }
 
-    /// Like [`Self::evaluate`], but may reuse and replace `known`.
-    pub(super) async fn evaluate_again(&self, rule: &AlertRule, known: &mut Option<KnownSilence>) -> Evaluation {
-        let failure = match self.try_evaluate(rule, known).await {
-            Ok(evaluation) => return evaluation,
-            Err(failure) => failure,
+    /// Like [`Self::evaluate`], but continues the instances that are `firing`, and may reuse and replace `known`.
+    pub(super) async fn evaluate_again(
+        &self,
+        rule: &AlertRule,
+        firing: &[Instance],
+        known: &mut Option<KnownSilence>,
+    ) -> Evaluation {
+        let rule = &with_hysteresis(rule, firing);
+        let mut evaluation = match self.try_evaluate(rule, firing, known).await {
+            Ok(evaluation) => evaluation,
+            Err(failure) => self.evaluate_after_failure(rule, failure).await,
         };
+        evaluation.is_stale = self.writer.node.membership.confirm_current(CONFIRMATION_TIMEOUT).await.is_err();
+        evaluation.is_truncated = evaluation.rows.len() >= ROWS_MAX;
+        retain_firing(rule, &mut evaluation.rows, firing);
+        evaluation.remove_repeated_rows();
+        evaluation
+    }
+
+    /// Reports a failure as a problem, with the available rows if the cause is that others are missing.
+    async fn evaluate_after_failure(&self, rule: &AlertRule, failure: Failure) -> Evaluation {
         let is_missing = failure.kind == FailureKind::Unavailable
             || matches!(failure.reason, Some(Reason::MissingPartitions | Reason::NoMajority));
         let kind = if is_missing { InstanceKind::NoData } else { InstanceKind::Error };
-        // The problem keeps every instance from ending.
         let rows = if is_missing { self.partial_rows(rule).await.unwrap_or_default() } else { Vec::new() };
-        Evaluation { rows, problem: Some((kind, failure.message)) }
+        Evaluation { rows, problem: Some((kind, failure.message)), ..Evaluation::default() }
     }
 
-    /// Runs the statement of a rule on the available data. If the statuses of sites may be missing, only a high index
-    /// fires, and every site counts as private.
+    /// Runs the statement of a rule on the available data. If the statuses of sites may be missing, every site counts as
+    /// private.
+    ///
+    /// Missing rows can make a user's statement true, as with `count(*) < 10`. It fires nevertheless, because a false
+    /// alarm that mentions them is better than none.
     async fn partial_rows(&self, rule: &AlertRule) -> Result<Vec<Row>, Failure> {
         let spec = QuerySpec { allow_partial: true, ..self.query(rule, rule.sql.clone())? };
         let result = json_rows::select(&self.queries, spec, ALERTS_CLIENT).await?;
         if result.footer.coverage.lacks_only_lost_rows() {
             return self.to_rows(rule, result);
         }
-        if !matches!(rule.template, Some(Template::Aqi { .. })) {
+        if fires_on_silence(rule) {
             return Ok(Vec::new());
         }
         Ok(self.to_rows(rule, result)?.into_iter().map(|row| Row { is_private: true, ..row }).collect())
+    }
+
+    /// Returns the IDs of the sites of `table` that have `names` as their IDs or names.
+    ///
+    /// # Errors
+    /// Fails if one of them does not exist.
+    pub(in crate::air::service) async fn find_sites(
+        &self,
+        table: &str,
+        names: &[String],
+    ) -> Result<Vec<String>, Failure> {
+        let spec = QuerySpec::new(QueryKind::Sql(named_sites(table, names)));
+        let spec = QuerySpec { tables: TableScope::new(self.tables_of_views(table)).map_err(invalid)?, ..spec };
+        let sites = json_rows::select(&self.queries, spec, ALERTS_CLIENT).await?.rows;
+        let mut ids = Vec::new();
+        for name in names {
+            let count = ids.len();
+            for site in sites.iter().filter(|site| site.values().any(|value| value == name)) {
+                ids.extend(site.get(SITE_ID).and_then(Value::as_str).map(str::to_owned));
+            }
+            if ids.len() == count {
+                return Err(invalid(format!("{table} has no site \"{name:.64}\"; see `overlay site {table}`")));
+            }
+        }
+        Ok(ids)
     }
 
     /// Returns the schema of a table, if it exists.
@@ -77,13 +122,27 @@ impl Alerts {
         Some(table.schema.clone())
     }
 
-    async fn try_evaluate(&self, rule: &AlertRule, known: &mut Option<KnownSilence>) -> Result<Evaluation, Failure> {
+    async fn try_evaluate(
+        &self,
+        rule: &AlertRule,
+        firing: &[Instance],
+        known: &mut Option<KnownSilence>,
+    ) -> Result<Evaluation, Failure> {
         let no_data = |message| Some((InstanceKind::NoData, message));
+        // Such a node stores no readings, so every sensor would seem silent.
+        if fires_on_silence(rule)
+            && let Some(message) = self.writer.node.no_majority()
+        {
+            return Ok(Evaluation { problem: no_data(message), ..Evaluation::default() });
+        }
         let mut problem = None;
         for tables in &self.watched_tables(rule)? {
             let name = &tables[0];
             if self.schema(name).is_none_or(|schema| schema.time_column().is_none()) {
-                return Ok(Evaluation { rows: Vec::new(), problem: no_data(format!("table {name} does not exist")) });
+                return Ok(Evaluation {
+                    problem: no_data(format!("table {name} does not exist")),
+                    ..Evaluation::default()
+                });
             }
             if !self.is_any_fresh(rule, tables).await? {
                 problem = no_data(format!("table {name} has no row from the last {} s", rule.stale_after_s));
@@ -93,27 +152,29 @@ impl Alerts {
         if let Some(error) = self.writer.devices.clock_error() {
             problem = no_data(error);
         }
-        if problem.is_none() && self.is_all_clear(rule).await {
+        if problem.is_none() && firing.is_empty() && self.is_all_clear(rule).await {
             return Ok(Evaluation::default());
         }
-        if let Some(check) = rule.check.clone().filter(|_| problem.is_none()) {
-            let rows = self.select(rule, check).await?.rows;
-            problem = rows.first().and_then(|row| no_data(row.get("problem")?.as_str()?.to_owned()));
+        let mut sites_measured = None;
+        if problem.is_none()
+            && let Some(check) = &rule.check
+            && let Some(row) = self.select(rule, check.clone()).await?.rows.pop()
+        {
+            problem = row.get("problem").and_then(Value::as_str).and_then(|message| no_data(message.to_owned()));
+            if rule.sites.is_empty() {
+                sites_measured = row.get("sites").and_then(Value::as_u64).map(|sites| sites as usize);
+            }
         }
         let rows = match rule.template {
             Some(Template::Silent { seconds }) => self.silent_rows(rule, seconds, known).await?,
             _ => self.rows(rule).await?,
         };
-        Ok(Evaluation { rows, problem })
+        Ok(Evaluation { rows, problem, sites_measured, ..Evaluation::default() })
     }
 
-    /// Returns whether nothing fires, and [`all_clear`] proves that nothing starts. Its failure is ignored, because the
+    /// Returns whether [`all_clear`] proves that nothing starts. Its failure is ignored, because the
     /// rule's own statements then run and report the cause.
     async fn is_all_clear(&self, rule: &AlertRule) -> bool {
-        let stored: Option<Alert> = self.writer.current_catalog().object(&rule.name);
-        if stored.is_none_or(|alert| !self.newest(alert).instances.is_empty()) {
-            return false;
-        }
         let Some(sql) = all_clear(rule) else { return false };
         let Ok(result) = self.select(rule, sql).await else { return false };
         !result.rows.is_empty() && result.footer.coverage.is_complete()
@@ -172,11 +233,7 @@ impl Alerts {
             }
             row
         };
-        let rows: Vec<Row> = rows.into_iter().map(split).collect();
-        match repeated_labels(&rows) {
-            Some(message) => Err(invalid(message)),
-            None => Ok(rows),
-        }
+        Ok(rows.into_iter().map(split).collect())
     }
 
     /// Returns whether one of `tables` has a row that is recent enough for the rule.
@@ -241,11 +298,15 @@ impl Alerts {
             tables: TableScope::new(tables).map_err(invalid)?,
             team: rule.team.clone(),
             time_left: Some(QUERY_TIMEOUT),
-            require_current: true,
-            limit: Some(INSTANCES_MAX as u64 + 1),
+            limit: Some(ROWS_MAX as u64),
             ..QuerySpec::new(QueryKind::Sql(sql))
         })
     }
+}
+
+/// Returns whether missing readings would make a template fire.
+fn fires_on_silence(rule: &AlertRule) -> bool {
+    matches!(rule.template, Some(Template::Silent { .. } | Template::Health))
 }
 
 /// Returns whether a column identifies instances. All text does, except the reason that a template gives.

@@ -11,11 +11,12 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use overlay_air_quality::monitoring::alert_text::{self, Purpose};
-use overlay_air_quality::monitoring::{upgrade, with_hysteresis};
-use overlay_cluster::alerts::{Alert, AlertRule, Instance, InstanceKind, Pages, Sightings, Template};
+use overlay_air_quality::monitoring::upgrade;
+use overlay_cluster::alerts::{Alert, AlertRule, INSTANCES_MAX, Instance, InstanceKind, Pages, Sightings, Template};
 use overlay_cluster::publications::Publication;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
+use overlay_core::moment::Moment;
 use overlay_runtime::periodic;
 use overlay_runtime::problems::ProblemKind;
 use overlay_transport::objects::{AlertState, AlertStatus, InstanceStatus, TestDelivery};
@@ -30,6 +31,7 @@ use crate::notify::channels::masked;
 use crate::notify::notifier::Notifier;
 use crate::services::objects::checks::invalid;
 use crate::write::entry::objects::update_object;
+use crate::write::fence::Fence;
 use crate::write::writer::TableWriter;
 
 /// The interval at which a node looks for changed rules, and checks whether it leads.
@@ -57,8 +59,9 @@ struct Running {
     sightings: Mutex<Sightings>,
     delivery_error: Mutex<Option<String>>,
     has_changed: Notify,
-    /// The state of the alert while the disk cannot store it. Its notifications are sent nevertheless.
-    unstored: Mutex<Option<Alert>>,
+    /// The state of the alert while it cannot be committed, and the time at which that began. Its notifications are sent
+    /// nevertheless.
+    unstored: Mutex<Option<(Alert, Moment)>>,
     update_lock: tokio::sync::Mutex<()>,
 }
 
@@ -107,7 +110,7 @@ impl Alerts {
             for Alert { rule, .. } in alerts {
                 running.entry(rule.name.clone()).or_insert_with(|| {
                     let running = Arc::new(Running {
-                        sightings: Mutex::new(Sightings::new(&upgrade(&rule))),
+                        sightings: Mutex::default(),
                         rule,
                         last: Mutex::default(),
                         delivery_error: Mutex::default(),
@@ -121,18 +124,19 @@ impl Alerts {
         }
     }
 
-    /// Describes an alert. It is `ok` only after a recent evaluation of complete data. `stale` is the reason why this
-    /// node may not be the current Leader.
+    /// Describes an alert. It is `ok` only after a recent evaluation without a problem, on a node that accepts
+    /// readings. `stale` is the reason why other members may have further ones.
     pub(crate) fn status(&self, alert: Alert, stale: Option<&Failure>) -> AlertStatus {
-        let Alert { rule, instances, outbox, dropped } = self.newest(alert);
+        let Alert { rule, instances, outbox, dropped, .. } = self.newest(alert);
         let running = self.find_running(&rule);
         let sightings = running.as_ref().map(|running| running.sightings.lock().clone()).unwrap_or_default();
         let last = running.as_ref().and_then(|running| running.last.lock().clone());
         let age_max = Duration::from_secs(rule.interval_s.into()) + QUERY_TIMEOUT;
         let (mut rows, problems): (Vec<Instance>, Vec<Instance>) =
             sightings.all_current(&instances).into_iter().partition(Instance::is_row);
-        let problem = stale
-            .map(|failure| (InstanceKind::NoData, failure.message.clone()))
+        let no_majority = self.writer.node.no_majority();
+        let problem = no_majority
+            .map(|message| (InstanceKind::NoData, message))
             .or_else(|| last.as_ref()?.problem.clone())
             .or_else(|| problems.first().map(|problem| (problem.kind, problem.message().to_owned())));
         let state = match &problem {
@@ -142,9 +146,13 @@ impl Alerts {
             None if last.as_ref().is_some_and(|last| last.ended.elapsed() <= age_max) => AlertState::Ok,
             None => AlertState::Pending,
         };
-        let rule = AlertRule { webhook: rule.webhook.as_deref().map(masked), ..upgrade(&rule) };
         let unix_ms = self.writer.node.membership.unix_ms();
+        let paused_until = rule.paused_until.filter(|&until| unix_ms < until);
+        let rule = AlertRule { webhook: rule.webhook.as_deref().map(masked), paused_until, ..upgrade(&rule) };
+        let caveat = stale.map(|failure| format!("some readings may be missing: {}", failure.message));
+        let firing = rows.len();
         alert_text::sort_worst_first(rule.template, &mut rows);
+        rows.truncate(INSTANCES_MAX);
         let mut instances = Vec::new();
         for instance in rows {
             let summary = alert_text::summary(rule.template, &instance, unix_ms);
@@ -153,8 +161,9 @@ impl Alerts {
         AlertStatus {
             rule,
             state,
-            message: problem.map(|(_, message)| message),
+            message: problem.map(|(_, message)| message).or(caveat),
             evaluated_at: last.map(|last| last.unix_ms),
+            firing,
             instances,
             undelivered: outbox.len(),
             dropped,
@@ -162,22 +171,23 @@ impl Alerts {
         }
     }
 
-    /// Returns the instances of an alert with the rows that this Leader saw last.
-    pub(super) fn current_instances(&self, alert: &Alert) -> Vec<Instance> {
+    /// Returns all instances of an alert, with the rows that this Leader saw last.
+    fn current_instances(&self, alert: &Alert) -> Vec<Instance> {
         let Some(running) = self.find_running(&alert.rule) else { return alert.instances.clone() };
         running.sightings.lock().all_current(&alert.instances)
     }
 
     /// Returns the pages to which the notifications of a rule can lead.
-    pub(super) fn pages(&self, rule: &AlertRule) -> Pages {
-        let Some(root) = &self.web_root else { return Pages::default() };
-        let mut public = None;
+    fn pages(&self, rule: &AlertRule) -> Pages {
+        let url = |path: &str| self.web_root.as_ref().map(|root| format!("{root}{path}"));
+        let mut pages = Pages { console: url("#/alerts"), ..Pages::default() };
         if let (Some(Template::Aqi { .. }), Some(table)) = (rule.template, &rule.table)
-            && self.writer.current_catalog().object::<Publication>(table).is_some()
+            && let Some(page) = self.writer.current_catalog().object::<Publication>(table)
         {
-            public = Some(format!("{root}public/{table}"));
+            pages.public = url(&format!("public/{table}"));
+            pages.title = Some(page.title);
         }
-        Pages { console: Some(format!("{root}#/alerts")), public }
+        pages
     }
 
     /// Evaluates an alert, and posts a test message with all that fires. It stores nothing, and does not retry.
@@ -192,13 +202,11 @@ impl Alerts {
                 rule.name
             )));
         };
-        let evaluation = self.evaluate(&with_hysteresis(&rule, &self.current_instances(&alert))).await;
+        let evaluation = self.evaluate_again(&rule, &self.current_instances(&alert), &mut None).await;
         let pages = self.pages(&rule);
         let unix_ms = self.writer.node.membership.unix_ms();
-        let mut sightings = Sightings::default();
-        alert.apply(&evaluation, &sightings, &pages, unix_ms);
-        sightings.record(&alert.instances, &evaluation);
-        let notification = alert.notification(sightings.all_current(&alert.instances), &pages, unix_ms);
+        let firing = alert.apply(&evaluation, &Sightings::default(), &pages, unix_ms).all_current(&alert.instances);
+        let notification = alert.notification(&firing, Vec::new(), &firing, &evaluation, &pages, unix_ms);
         let outcome = self.send(url, &rule, &notification, Purpose::Test).await;
         Ok(TestDelivery {
             is_accepted: outcome.is_ok(),
@@ -226,20 +234,28 @@ impl Alerts {
         loop {
             ticks.tick().await;
             let firing = self.stored(rule).map(|alert| self.current_instances(&alert)).unwrap_or_default();
-            let evaluated = with_hysteresis(&upgraded, &firing);
-            let mut evaluation = self.evaluate_again(&evaluated, &mut known).await;
+            let mut evaluation = self.evaluate_again(&upgraded, &firing, &mut known).await;
             let had_problem = last.lock().as_ref().is_some_and(|last| last.problem.is_some());
             if evaluation.problem.is_some() && !had_problem {
                 *last.lock() = None;
                 sleep(SECOND_ATTEMPT_PAUSE).await;
-                evaluation = self.evaluate_again(&evaluated, &mut known).await;
+                evaluation = self.evaluate_again(&upgraded, &firing, &mut known).await;
+            }
+            // The statements of a replaced Leader fail, which a state in memory would announce.
+            if !self.writer.node.membership.is_leader() {
+                continue;
             }
             let unix_ms = self.writer.node.membership.unix_ms();
             let earlier = sightings.lock().clone();
             let pages = self.pages(&upgraded);
-            let stored = self.update(running, |alert| alert.apply(&evaluation, &earlier, &pages, unix_ms)).await;
-            if let Some(alert) = self.stored(rule) {
-                sightings.lock().record(&alert.instances, &evaluation);
+            let next = Mutex::new(None);
+            let apply = |alert: &mut Alert| *next.lock() = Some(alert.apply(&evaluation, &earlier, &pages, unix_ms));
+            let stored = self.update(running, apply).await;
+            // A change that has had no effect must be found again.
+            if let Some(next) = next.into_inner()
+                && (stored.is_ok() || running.unstored.lock().is_some())
+            {
+                *sightings.lock() = next;
             }
             let not_stored = stored.err().map(|failure| format!("cannot store the alert's state: {}", failure.message));
             let problem = evaluation.problem.or(not_stored.map(|message| (InstanceKind::Error, message)));
@@ -249,14 +265,16 @@ impl Alerts {
     }
 
     /// Commits a change of the state, unless it has no effect or the rule has been replaced. If a disk prevents that,
-    /// the change takes effect in memory, and the next call tries to commit it.
+    /// or the lack of a majority while rows fire, the change takes effect in memory, and the next call tries to commit it.
     async fn update(&self, running: &Running, change: impl Fn(&mut Alert) + Send + Sync) -> Result<(), Failure> {
         let Running { rule, unstored, update_lock, has_changed, .. } = running;
         let _guard = update_lock.lock().await;
         let Some(previous) = self.stored(rule) else { return Ok(()) };
         let mut next = previous.clone();
         change(&mut next);
-        let was_unstored = unstored.lock().is_some();
+        let unstored_since = unstored.lock().as_ref().map(|(_, since)| *since);
+        let was_unstored = unstored_since.is_some();
+        let since = unstored_since.unwrap_or_else(|| self.writer.node.now());
         // Most evaluations change nothing, and need no transaction.
         if next == previous && !was_unstored {
             return Ok(());
@@ -264,7 +282,7 @@ impl Alerts {
         let disk = self.writer.node.membership.state_dir().disk();
         // A message must not wait for a commit that is likely to time out.
         if disk.fault().is_some() {
-            *unstored.lock() = Some(next.clone());
+            *unstored.lock() = Some((next.clone(), since));
             has_changed.notify_one();
         }
         let id = self.writer.new_change_id()?;
@@ -277,12 +295,14 @@ impl Alerts {
                 }
                 Ok(alert)
             });
-        let Err(failure) = commit.await else {
+        let Err(failure) = Fence::Arrival(since).around(commit).await else {
             *unstored.lock() = None;
             return Ok(());
         };
-        if was_unstored || disk.fault().is_some() || failure.reason == Some(Reason::Storage) {
-            *unstored.lock() = Some(next);
+        // Each node of a cluster that is starting would otherwise report that it has no data.
+        let must_warn = failure.reason == Some(Reason::NoMajority) && next.instances.iter().any(Instance::is_row);
+        if was_unstored || must_warn || disk.fault().is_some() || failure.reason == Some(Reason::Storage) {
+            *unstored.lock() = Some((next, since));
         }
         Err(failure)
     }
@@ -296,6 +316,12 @@ impl Alerts {
     /// Returns the state that could not be stored, or else the stored one.
     fn newest(&self, stored: Alert) -> Alert {
         let Some(running) = self.find_running(&stored.rule) else { return stored };
-        running.unstored.lock().clone().unwrap_or(stored)
+        let Some((unstored, since)) = running.unstored.lock().clone() else { return stored };
+        if self.writer.node.membership.check_led_since(since).is_ok() {
+            return unstored;
+        }
+        // The Leader of the majority has evaluated the alert meanwhile, and its notifications must not be overwritten.
+        *running.unstored.lock() = None;
+        stored
     }
 }
