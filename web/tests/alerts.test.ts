@@ -55,6 +55,11 @@ test("a silent sensor fires an alert, and resolves it after the Leader is killed
     await button(page, "Send a test").click();
     await expect(page.getByText("Sent a test message, and the receiver responded with 200 OK.")).toBeVisible();
     expect(received.at(-1)).toMatchObject({ status: "test", site_name: "Clubhouse" });
+    await button(page, "Pause silent").click();
+    await page.getByRole("dialog").getByRole("button", { name: "Pause" }).click();
+    await expect(alert).toContainText("Paused until");
+    await button(page, "Resume silent").click();
+    await expect(alert).not.toContainText("Paused until");
     for (const colorScheme of ["dark", "light"] as const) {
       await page.emulateMedia({ colorScheme });
       await expect(page.locator("html")).toHaveCSS("color-scheme", colorScheme);

@@ -30,6 +30,8 @@ export interface AlertRule {
   interval_s: number;
   stale_after_s: number;
   webhook: string | null;
+  sites?: string[];
+  paused_until?: number;
 }
 
 /** The templates by their fields in the request. `factor` converts the unit of `label` to that of the field. */
@@ -52,11 +54,13 @@ function suggestedLimit(index: string): string {
 }
 
 /** Returns the contents of the form for a stored alert. */
-function textsOf({ name, title, sql, table, template, interval_s, stale_after_s }: AlertRule): Record<string, string> {
+function textsOf(rule: AlertRule): Record<string, string> {
+  const { name, title, sql, table, template, interval_s, stale_after_s, sites = [] } = rule;
   const common = {
     title: title ?? name,
     interval_s: String(interval_s),
     stale_min: String(stale_after_s / 60),
+    sites: sites.join("\n"),
     ...(table && { table }),
   };
   if (!template) return { ...common, condition: "sql", sql };
@@ -108,9 +112,11 @@ export function AlertDialog({ alerts, edited, onSave, onClose }: AlertDialogProp
   }
   function conditionFields() {
     if (condition === "sql") return { sql: texts.sql, table: edited?.template ? undefined : edited?.table };
-    if (condition === "health") return { table, health: true };
+    const lines = (texts.sites ?? "").split("\n");
+    const sites = lines.map((line) => line.trim()).filter(Boolean);
+    if (condition === "health") return { table, sites, health: true };
     const limit = Math.round(Number(texts[condition]) * TEMPLATES[condition].factor);
-    return { table, [condition]: limit, index: condition === "aqi" ? index : undefined };
+    return { table, sites, [condition]: limit, index: condition === "aqi" ? index : undefined };
   }
   async function save() {
     const title = texts.title!.trim();
@@ -197,6 +203,7 @@ export function AlertDialog({ alerts, edited, onSave, onClose }: AlertDialogProp
         </Notice>
       )}
       <More>
+        {condition !== "sql" && input("sites", "Only these sites, one on each line", { rows: 2 })}
         <div class="fields">
           {input("interval_s", "Seconds between evaluations", { ...number, min: 1, value: interval_s })}
           {input("stale_min", "Minutes until the data is stale", { ...number, step: "any" })}

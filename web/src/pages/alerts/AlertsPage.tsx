@@ -1,6 +1,6 @@
-// Lists the alerts with their firing rows, and adds, edits, tests and removes them.
+// Lists the alerts with their firing rows, and adds, edits, tests, pauses and removes them.
 
-import { Bell, Pencil, Plus, Send, Trash2 } from "lucide-preact";
+import { Bell, Pause, Pencil, Play, Plus, Send, Trash2 } from "lucide-preact";
 import { useState } from "preact/hooks";
 import { getJson, mayTend, mayAnnotate, request } from "../../api/http";
 import { describeDestination } from "../../api/notifications";
@@ -14,6 +14,7 @@ import type { Status } from "../../lib/status";
 import { ActionDialog } from "../../ui/ActionDialog";
 import { Badge, Card, Empty, Figures, Notice, Pending, Scroll, ScrollTable } from "../../ui/content";
 import { Button, OperatorHint } from "../../ui/controls";
+import { Input } from "../../ui/form";
 import { report } from "../../ui/toast";
 import { AlertDialog, type AlertRule } from "./AlertDialog";
 import "./alerts.css";
@@ -33,6 +34,8 @@ interface Alert extends AlertRule {
   state: keyof typeof STATES;
   message: string | null;
   evaluated_at: number | null;
+  /** The number of firing rows, of which `instances` are the worst. */
+  firing: number;
   instances: Instance[];
   undelivered: number;
   dropped: number;
@@ -117,7 +120,8 @@ export function AlertsPage() {
 }
 
 function AlertDetails({ alert, onEdit, onRemove }: { alert: Alert; onEdit: () => void; onRemove: () => void }) {
-  const { name, title = name, instances } = alert;
+  const { name, title = name, instances, paused_until } = alert;
+  const [isPausing, setPausing] = useState(false);
   const [isTesting, setTesting] = useState(false);
   const rows = instances.map(({ site_name, labels, values, summary, is_ending }): Record<string, unknown> => ({
     ...(alert.template ? { Now: summary } : { site_name, ...labels, ...values }),
@@ -132,6 +136,10 @@ function AlertDetails({ alert, onEdit, onRemove }: { alert: Alert; onEdit: () =>
     if (!is_accepted) throw new Error(`The test message was not delivered: ${outcome}.`);
     return `Sent a test message, and ${outcome}.`;
   }
+  async function resume() {
+    await request("DELETE", `pause-alert/${name}`);
+    return `Resumed the alert ${title}.`;
+  }
   function startTest() {
     setTesting(true);
     void report(test).finally(() => setTesting(false));
@@ -141,12 +149,20 @@ function AlertDetails({ alert, onEdit, onRemove }: { alert: Alert; onEdit: () =>
       <div class="row">
         <h3>{title}</h3>
         <Badge {...STATES[alert.state]} />
+        {paused_until && <Badge tone="warn" label={`Paused until ${localTime(paused_until)}`} />}
         <div class="actions">
           {alert.webhook && (
             <Button icon={Send} isAllowed={mayTend.value} disabled={isTesting} onClick={startTest}>
               Send a test
             </Button>
           )}
+          <Button
+            icon={paused_until ? Play : Pause}
+            label={`${paused_until ? "Resume" : "Pause"} ${title}`}
+            kind="quiet"
+            isAllowed={mayChange}
+            onClick={() => (paused_until ? void report(resume) : setPausing(true))}
+          />
           <Button icon={Pencil} label={`Edit ${title}`} kind="quiet" isAllowed={mayChange} onClick={onEdit} />
           <Button icon={Trash2} label={`Remove ${title}`} kind="quiet" isAllowed={mayChange} onClick={onRemove} />
         </div>
@@ -154,6 +170,7 @@ function AlertDetails({ alert, onEdit, onRemove }: { alert: Alert; onEdit: () =>
       <Figures
         items={{
           "Fires when": describeCondition(alert),
+          ...(alert.sites && { "Only at": alert.sites.join(", ") }),
           Interval: duration(alert.interval_s * 1000),
           "Last evaluation": alert.evaluated_at ? localTime(alert.evaluated_at) : "None yet",
           "Sends to": alert.webhook ? describeDestination(alert.webhook) : "No destination",
@@ -178,11 +195,26 @@ function AlertDetails({ alert, onEdit, onRemove }: { alert: Alert; onEdit: () =>
           ))}
         </ScrollTable>
       )}
+      {alert.firing > rows.length && <p class="hint">And {count(alert.firing - rows.length, "more row")}.</p>}
+      {isPausing && <PauseDialog name={name} title={title} onClose={() => setPausing(false)} />}
       <details>
         <summary>Statement</summary>
         <pre>{alert.sql.trim()}</pre>
       </details>
     </section>
+  );
+}
+
+function PauseDialog({ name, title, onClose }: { name: string; title: string; onClose: () => void }) {
+  const [hours, setHours] = useState("8");
+  async function pause() {
+    await request("POST", `pause-alert/${name}`, { body: JSON.stringify({ for_s: Number(hours) * 3600 }) });
+    return `Paused the alert ${title}.`;
+  }
+  return (
+    <ActionDialog title={`Pause ${title}`} action="Pause" kind="primary" onSubmit={pause} onClose={onClose}>
+      <Input label="Hours without messages" type="number" min={1} required value={hours} onChange={setHours} />
+    </ActionDialog>
   );
 }
 
