@@ -95,6 +95,10 @@ class Cluster(launcher.Cluster):
 
         wait_for(health, expected)
 
+    def wait_until_healthy(self):
+        for id in NODES:
+            self.wait_for_health(id, code=200, status="ok")
+
     def metrics(self, id="A"):
         return parse(self.get(id, "/metrics")[1])
 
@@ -119,15 +123,14 @@ def cause_conditions(cluster):
     cluster.start_node("A")
     cluster.start_node("B")
     cluster.wait_for_health("A", code=503, has_leader=True, members_unreported=1)
-    yield "a member has never started", ["OverlayDataUnavailable", "OverlayMemberDown"]
+    yield "a member has never started", ["OverlayProblem"]
 
     cluster.start_node("C")
     cluster.wait_for_health("A", code=200, status="ok")
     rows = "".join(f"{at.isoformat()},{level}\n" for level, at in enumerate(TIMES))
     (cluster.dir / "readings.csv").write_text("at,level\n" + rows)
     cluster.run("import", "readings.csv", "--table", "readings", "--time", "at")
-    for id in NODES:
-        cluster.wait_for_health(id, code=200, status="ok")
+    cluster.wait_until_healthy()
     partitions = len(json.loads(cluster.get("A", "/api/v1/status")[1])["partitions"])
     for _ in range(3):
         cluster.query(SCAN, 200)
@@ -148,17 +151,18 @@ def cause_conditions(cluster):
     cluster.kill("C")
     cluster.wait_for_health("A", code=200, status="degraded", members_dead=1, partitions_under_replicated=partitions)
     cluster.query(SCAN, 200)
-    yield "one replica is lost", ["OverlayMemberDown", "OverlayUnderReplicated"]
+    yield "one replica is lost", ["OverlayProblem"]
 
     cluster.kill("B")
     cluster.wait_for_health("A", code=503, has_leader=True, partitions_missing=partitions)
-    yield "all replicas are lost", ["OverlayMemberDown", "OverlayDataUnavailable"]
+    wait_for(cluster.metrics, {'overlay_is_healthy{node="A"}': 0, 'overlay_problems{node="A",kind="missing",severity="critical"}': 1})
+    yield "all replicas are lost", ["OverlayProblem"]
 
     for _ in range(3):
         cluster.query(SCAN, 503)
     cluster.query(SCAN, 200, allow_partial="true", format="jsonl")
     check_outcomes(cluster, {"succeeded": 5, "invalid": 3, "rejected": 3, "cancelled": 2, "failed": 3, "partial": 1})
-    yield "queries read lost partitions", ["OverlayMemberDown", "OverlayDataUnavailable", "OverlayQueriesFailing"]
+    yield "queries read lost partitions", ["OverlayProblem", "OverlayQueriesFailing"]
 
     cluster.kill("A")
     yield "all nodes are down", ["OverlayNoLeader"]
@@ -166,15 +170,16 @@ def cause_conditions(cluster):
     # A starting node waits five seconds for the Leader before it takes over.
     cluster.start_node("B")
     cluster.wait_for_health("B", code=503, has_leader=False)
-    yield "a node waits for the Leader", ["OverlayNoLeader"]
+    yield "a node waits for the Leader", ["OverlayNoLeader", "OverlayProblem"]
 
     cluster.start_node("A")
     cluster.start_node("C")
-    cluster.wait_for_health("A", code=200, status="ok")
+    cluster.wait_until_healthy()
     yield "the cluster has recovered", []
 
     cluster.write_lines("air v=1\nair v=nan", 400)
     assert cluster.metrics()['overlay_tail_rows{node="A"}'] == 1
+    cluster.wait_until_healthy()
     yield "a line is rejected", ["OverlayLinesRejected"]
 
     leader = '{job="overlay",instance="A",node="A"}'
@@ -189,6 +194,7 @@ def cause_conditions(cluster):
     (cluster.dir / "daily.csv").write_text("at,level\n" + "".join(rows.splitlines(keepends=True)[:70]))
     cluster.run("import", "daily.csv", "--table", "daily", "--time", "at", "--granularity", "day")
     wait_for(cluster.metrics, {'overlay_table_compaction_debt{node="A",table="daily"}': 60})
+    cluster.wait_until_healthy()
     yield "old partitions are not compacted", ["OverlayCompactionStalled"]
 
 

@@ -1,7 +1,7 @@
 # Alert rules for Overlay. docs/operate/monitoring.md explains them, and tests/test_alerts.py tests them.
 #
 # Scrape all nodes of a cluster in one job whose name starts with "overlay". Every node reports its own view of the
-# cluster. The rules use the Leader's, because that view decides whether queries succeed.
+# cluster.
 groups:
   - name: overlay
     rules:
@@ -14,41 +14,14 @@ groups:
           summary: No node of {{ $labels.job }} reports that it is the Leader.
           description: Run `overlay status`. If it shows a Leader, check that Prometheus can scrape that node.
 
-      - alert: OverlayDataUnavailable
-        expr: |
-          max by (job, table) (
-            (overlay_table_partitions_missing > 0 or overlay_members_unreported > 0 or overlay_tables_in_conflict > 0)
-            and on (job, instance) overlay_is_leader == 1
-          )
-        for: 1m
-        labels:
-          severity: critical
-        annotations:
-          summary: Queries of {{ or $labels.table "some tables" }} in {{ $labels.job }} cannot read all partitions.
-          description: Start the nodes that are down, and check `overlay table conflicts`. `overlay inspect partitions` shows which nodes last had each partition.
-
-      - alert: OverlayUnderReplicated
-        expr: |
-          max by (job, table) (
-            overlay_table_partitions_under_replicated and on (job, instance) overlay_is_leader == 1
-          ) > 0
-        # Leaves time for repair.
-        for: 15m
-        labels:
-          severity: warning
-        annotations:
-          summary: "{{ $value }} partitions of {{ $labels.table }} in {{ $labels.job }} have too few replicas."
-          description: Repair needs enough live nodes and disk space. Run `overlay doctor`.
-
-      - alert: OverlayMemberDown
-        expr: max by (job) (overlay_members_dead and on (job, instance) overlay_is_leader == 1) > 0
+      # The problems that also decide the health check. The gauge supplies the label `severity`.
+      - alert: OverlayProblem
+        expr: max by (job, kind, severity) (overlay_problems) > 0
         # Leaves time for a restart.
         for: 5m
-        labels:
-          severity: warning
         annotations:
-          summary: The Leader of {{ $labels.job }} cannot reach {{ $value }} of its members.
-          description: Run `overlay inspect peers`, then restart the members or repair the network.
+          summary: "{{ $labels.job }} has a problem of the kind {{ $labels.kind }}."
+          description: Run `overlay doctor`, which describes it and gives the remedy.
 
       # A large import causes much debt, so the rule asks only whether the debt falls.
       - alert: OverlayCompactionStalled

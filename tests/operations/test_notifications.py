@@ -4,6 +4,8 @@ import asyncio
 import email.policy
 import json
 import os
+import select
+import socket
 import ssl
 import subprocess
 import threading
@@ -36,6 +38,7 @@ class MailServer:
         self.tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         self.tls.load_cert_chain(self.certificate, directory / "key.pem")
         self.messages = []
+        self.unknown = set()
         loop = asyncio.new_event_loop()
         self.port = loop.run_until_complete(loop.create_server(self.session, "127.0.0.1", 0)).sockets[0].getsockname()[1]
         threading.Thread(target=loop.run_forever, daemon=True).start()
@@ -48,6 +51,12 @@ class MailServer:
 
     def authenticate(self, _server, _session, _envelope, _mechanism, login):
         return AuthResult(success=(login.login.decode(), login.password.decode()) == (USER, PASSWORD), handled=False)
+
+    async def handle_RCPT(self, _server, _session, envelope, address, _options):
+        if address in self.unknown:
+            return "550 no such user"
+        envelope.rcpt_tos.append(address)
+        return "250 OK"
 
     async def handle_DATA(self, _server, _session, envelope):
         self.messages.append((envelope.rcpt_tos, email.message_from_bytes(envelope.content, policy=email.policy.default)))
@@ -107,7 +116,7 @@ def test_sends_mail_only_over_verified_tls_and_shows_no_secret(request, tmp_path
         log_in("127.0.0.1", PASSWORD)
         node.run("notify", "test")
         node.run(*add_alert)
-        wait_until(lambda: len(server.messages) == 2)
+        wait_until(lambda: len(server.messages) == 3)
         node.run("notify", "set", "--smtp=elsewhere.example.org", code=2, message="needs its password")
         node.run("notify", "set", "--smtp=", "--email=", code=2, message="the alert smoke")
         node.run("notify", "set", "--webhook", receiver.url + "x" * 8192, code=2, message="limit")
@@ -118,13 +127,77 @@ def test_sends_mail_only_over_verified_tls_and_shows_no_secret(request, tmp_path
         assert [secret for secret in [PASSWORD, "secret-path", "bob@"] if secret in shown] == []
 
         fill_disk(node)
-        wait_until(lambda: len(server.messages) == 3)
-        recipients, (test, alert, problem) = zip(*server.messages)
-        assert recipients == (["ann@example.org"], ["bob@example.org", "eva@example.org"], ["ann@example.org"])
+        wait_until(lambda: len(server.messages) == 4)
+        recipients, (test, alert, _, problem) = zip(*server.messages)
+        assert sorted(recipients) == [[f"{name}@example.org"] for name in ["ann", "ann", "bob", "eva"]]
         assert test["subject"].startswith("TEST") and "Müller" in alert.get_content()
         assert "its disk is full" in problem.get_content() and "Free some space" in problem.get_content()
         server.tls = None
         node.run("notify", "test", code=1, message="STARTTLS")
+
+
+def test_shows_a_refused_recipient_and_repeats_nothing_to_the_others(request, tmp_path):
+    server = MailServer(tmp_path, request.addfinalizer)
+    server.tls = None
+    server.unknown = {"bob@example.org"}
+    mail_to = lambda name: [message for recipients, message in server.messages if recipients == [f"{name}@example.org"]]
+    with new_node() as node:
+        node.run("notify", "set", f"--smtp=127.0.0.1:{server.port}", "--from", USER)
+        assert call(node, "/write", "air,site=park pm25=300")[0] == 204
+        node.run("alert", "add", "smoke", "--sql", "SELECT site FROM air", "--every=1s", "--email", "ann@example.org,bob@example.org")
+        wait_until(lambda: mail_to("ann"))
+        assert call(node, "/write", "air,site=school pm25=300")[0] == 204
+        wait_until(lambda: len(mail_to("ann")) == 2 and health(node) == (200, "degraded", ["delivery"]))
+        for command in ["alert", "list"], ["notify", "show"]:
+            node.run(*command, message="b***@example.org: the mail server refused the message (code 550)")
+        node.run("doctor", message="code 550")
+    server.unknown = set()
+    with node:
+        wait_until(lambda: alerts(node)["smoke"]["undelivered"] == 0)
+        assert [len(mail_to(name)) for name in ["ann", "bob"]] == [2, 2]
+
+        server.unknown = {"bob@example.org"}
+        node.run("notify", "set", "--email", "bob@example.org,eva@example.org")
+        fill_disk(node)
+        wait_until(lambda: mail_to("eva") and "delivery" in health(node)[2])
+        server.unknown = set()
+        wait_until(lambda: len(mail_to("bob")) == 3)
+        assert len(mail_to("eva")) == 1
+
+
+def test_restored_copy_is_silent_until_it_takes_over(request, tmp_path, receiver):
+    broker = socket.create_server(("127.0.0.1", 0))
+    request.addfinalizer(broker.close)
+    has_subscribed = lambda: bool(select.select([broker], [], [], 0)[0])
+    backup = str(tmp_path / "backup")
+    receiver.status = 500
+    with new_node() as original:
+        assert call(original, "/write", "air,site=park pm25=300")[0] == 204
+        original.run("notify", "set", "--heartbeat", receiver.url)
+        original.run("alert", "add", "smoke", "--sql", "SELECT site FROM air", "--webhook", receiver.url)
+        original.run("device", "add", "zigbee2mqtt", "home", "--table", "home", "--broker", f"mqtt://127.0.0.1:{broker.getsockname()[1]}")
+        wait_until(lambda: receiver.refused and has_subscribed())
+        original.run("backup", backup)
+        assert "--take-over" not in original.call("restore", backup).stderr
+    while has_subscribed():
+        broker.accept()[0].close()
+    receiver.requested.clear()
+    receiver.status = 200
+
+    with new_node() as copy:
+        copy.run("restore", backup, message="overlay restore --take-over")
+        wait_until(lambda: health(copy) == (200, "degraded", ["restored"]))
+        for command, code in (["alert", "list"], 0), (["doctor"], 0), (["notify", "test"], 1):
+            copy.run(*command, code=code, message="overlay restore --take-over")
+        copy.run("alert", "add", "own", "--sql", "SELECT 1", "--webhook", receiver.url)
+        wait_until(lambda: receiver.accepted)
+        assert [body["alert"] for body in receiver.accepted] == ["own"]
+        assert not receiver.requested and not has_subscribed()
+
+        copy.run("restore", "--take-over")
+        wait_until(lambda: len(receiver.accepted) == 2 and receiver.requested and has_subscribed())
+        assert "--take-over" not in copy.call("restore", backup).stderr
+        copy.run("backup", backup)
 
 
 def test_reports_its_disk_and_smoke_while_nothing_can_be_committed(receiver):

@@ -307,7 +307,7 @@ class Failures(unittest.TestCase):
         receiver.accepted.clear()
         restored = Cluster(self.addCleanup, tls=True)
         restored.run("table", "remove", "readings")
-        restored.run("restore", str(cluster.dir / "backups"))
+        restored.run("restore", str(cluster.dir / "backups"), "--take-over")
         wait_until(lambda: receiver.refused[0] in receiver.accepted)
         wait_until(lambda: restored.http(restored.state("A"), "/api/v1/public/air")[0] == 200)
         wait_until(lambda: alerts(restored)["silent"]["undelivered"] == 0)

@@ -11,7 +11,7 @@ use crate::cli::arguments::{GlobalArgs, ListArgs, ListFormat};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::json::to_json;
 
-/// Prints the admission statistics. Exits with 1 if the Leader is not healthy.
+/// Prints the admission statistics. Exits with 1 if the Leader is not ready.
 pub fn run(global: &GlobalArgs, arguments: &ListArgs) -> Result<Exit, CliError> {
     let metrics = call_leader(global, async |client| client.metrics(Duration::from_secs(5)).await)?;
     match arguments.format.unwrap_or(ListFormat::Table) {
@@ -28,7 +28,7 @@ pub fn run(global: &GlobalArgs, arguments: &ListArgs) -> Result<Exit, CliError> 
         }
         ListFormat::Table => print!("{}", render(&metrics)),
     }
-    Ok(if metrics.is_healthy { Exit::OK } else { Exit::FAILED })
+    Ok(if metrics.state == "ready" { Exit::OK } else { Exit::FAILED })
 }
 
 fn render(metrics: &Metrics) -> String {

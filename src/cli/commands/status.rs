@@ -193,7 +193,7 @@ fn render_history(status: &NodeStatus) -> String {
 }
 
 /// Describes a missing majority and its consequences.
-pub fn describe_no_majority(reason: &str) -> String {
+fn describe_no_majority(reason: &str) -> String {
     format!("no majority, so writes fail and results are possibly stale: {reason}")
 }
 

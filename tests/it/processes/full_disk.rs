@@ -19,7 +19,7 @@ fill; "$0" down; rm logs/*; fill
 "$0" up --detach
 fill
 test "$("$0" sql 'SELECT count(*) AS n FROM large' | tail -n 1)" = 60000
-"$0" doctor | grep 'the disk of A is full'
+"$0" doctor | grep 'A: .*its disk is full'
 "$0" import ../later.csv --table later 2>&1 | grep 'No space left'
 "$0" table remove large
 for attempt in $(seq 200); do grep 'deleted a partition file.*copies' logs/A.log && break; sleep 0.1; done

@@ -13,6 +13,8 @@ import { ResumeRetention } from "./ResumeRetention";
 
 const REFRESH_MS = 15_000;
 const URGENT_KINDS = ["storage", "backup"];
+/** The page Cluster shows these as they happen, and most end within seconds. */
+const CLUSTER_KINDS = ["leader", "missing", "member", "replicas"];
 
 /** Only the page Settings lists all. The others show the most urgent one. */
 export function Problems() {
@@ -20,7 +22,8 @@ export function Problems() {
   const ticks = useTicks(REFRESH_MS);
   const { data: problems = [] } = useRefreshed(key, (signal) => getJson<Problem[]>("problems", signal), ticks);
   const [resetting, setResetting] = useState<string>();
-  const shown = route.value.page === "settings" ? problems : problems.slice(0, 1);
+  const others = problems.filter(({ kind }) => !CLUSTER_KINDS.includes(kind));
+  const shown = route.value.page === "settings" ? problems : others.slice(0, 1);
   return (
     <>
       {shown.map(({ kind, subject, message, remedy }) => (

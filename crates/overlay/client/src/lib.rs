@@ -46,6 +46,7 @@ use overlay_cluster::routing::trace::Trace;
 use overlay_columnar::encoding;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::metrics::Metrics;
+use overlay_core::api::problem::Problem;
 use overlay_core::api::reason::Reason;
 use overlay_core::api::request::QuerySpec;
 use overlay_core::api::snapshot::{ClusterSnapshot, Strategies, StrategyChange};
@@ -262,6 +263,11 @@ impl Client {
     /// Returns the metrics of the first reachable node.
     pub async fn metrics(&self, timeout: Duration) -> Result<Metrics, Failure> {
         self.candidates.call_any(|node| node.metrics(timeout)).await
+    }
+
+    /// Returns the problems of the first reachable node.
+    pub async fn problems(&self, timeout: Duration) -> Result<Vec<Problem>, Failure> {
+        self.candidates.call_any(|node| node.problems(timeout)).await
     }
 
     /// Returns the Leader's snapshot of the cluster, through the first reachable node.

@@ -10,6 +10,7 @@
 //! - [`tables`]: the catalog of tables, replicated with version vectors.
 //! - [`tokens`]: the replicated table of access tokens.
 //! - [`alerts`], [`jobs`], [`notifications`], [`publications`] and [`devices`]: the other objects in the catalog.
+//! - [`held`]: the destinations that a restored copy does not use.
 //!
 //! `overlay_membership` runs failure detection, succession, consensus and the token table. `overlay_rpc` floods
 //! announcements and adopts links. `overlay_node` follows the placement, admits members, changes and maintains tables,
@@ -37,6 +38,7 @@
 pub mod alerts;
 pub mod consensus;
 pub mod devices;
+pub mod held;
 pub mod jobs;
 pub mod liveness;
 pub mod notifications;

@@ -8,6 +8,9 @@ use crate::tables::TableCatalog;
 use crate::tables::names::NOTIFICATION_PREFIX;
 use crate::tables::objects::Object;
 
+/// Starts a destination that consists of e-mail addresses.
+pub const MAILTO: &str = "mailto:";
+
 /// The settings of a cluster, or a change of them. In a change, `None` keeps a value and an empty string removes it.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -43,6 +46,12 @@ impl NotificationSettings {
     /// Returns the stored settings, or empty ones.
     pub fn of(catalog: &TableCatalog) -> NotificationSettings {
         catalog.object(Self::NAME).unwrap_or_default()
+    }
+
+    /// Returns the destinations of problems.
+    pub fn destinations(&self) -> Vec<String> {
+        let mail = self.email.iter().map(|addresses| format!("{MAILTO}{addresses}"));
+        mail.chain(self.webhook.clone()).collect()
     }
 
     /// Applies a change. A new server or user drops the stored password, so that it cannot be sent elsewhere.

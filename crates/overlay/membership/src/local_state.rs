@@ -6,6 +6,7 @@ use std::sync::Arc;
 use overlay_cluster::routing::Placement;
 use overlay_cluster::routing::announcements::{Announcement, LeaderStrategies, Load, NodeState, SyncReport};
 use overlay_cluster::routing::inventory::{KnownPartition, UNLISTED, partition_list_digest};
+use overlay_core::api::problem::ProblemKind;
 use overlay_core::moment::Moment;
 use overlay_core::stats::PartitionStats;
 use overlay_core::{NodeId, PartitionId};
@@ -54,6 +55,7 @@ impl LocalState {
             load: Load { capacity: process.cores, ..Load::default() },
             disk_bytes_free: 0,
             is_disk_full: false,
+            refuses_readings: false,
             strategies: None,
             pinned_partitions: Arc::default(),
             placement: None,
@@ -186,10 +188,12 @@ impl Membership {
         let incarnation = state.own.incarnation();
         let is_own = |placement: &&Arc<Placement>| placement.leader == self.me && placement.incarnation == incarnation;
         let links = state.neighbors.live_links(&self.me, &state.announcements, now);
+        let problems = self.state_dir.disk().problems();
         let own_announcement = Announcement {
             socket_links: links.iter().filter(|id| state.neighbors.is_over_unix_socket(id)).cloned().collect(),
             links,
             is_disk_full: self.state_dir.disk().is_full(),
+            refuses_readings: problems.has(ProblemKind::Storage) || problems.has(ProblemKind::Write),
             pinned_partitions,
             shared_digest: state.shared_digest(),
             placement: state.placer.current().filter(|placement| self.is_leader() && is_own(placement)).cloned(),

@@ -1,11 +1,11 @@
-//! The current problems of a node, which feed its health check, its console and its messages.
+//! The problems that the components of a node have raised. Its metrics add those of the cluster.
 //!
 //! They are kept only in memory, so that a node can report the failure of its disk. The component that detects a
 //! problem raises it, raises it again after a restart, and clears it.
 
 use std::collections::BTreeMap;
 
-pub use overlay_core::api::problem::{Problem, ProblemKind};
+pub use overlay_core::api::problem::{Health, Problem, ProblemKind};
 use parking_lot::Mutex;
 
 /// The maximum number of problems of one kind, so that many faulty devices cannot displace a failed disk.
@@ -41,6 +41,11 @@ impl Problems {
         if let Some(problems) = self.by_kind.lock().get_mut(&kind) {
             problems.retain(|subject, _| keep(subject));
         }
+    }
+
+    /// Returns whether there is a problem of a kind.
+    pub fn has(&self, kind: ProblemKind) -> bool {
+        self.by_kind.lock().get(&kind).is_some_and(|problems| !problems.is_empty())
     }
 
     /// Returns the problems, ordered by kind and subject.

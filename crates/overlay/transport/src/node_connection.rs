@@ -9,6 +9,7 @@ use overlay_cluster::routing::trace::Trace;
 use overlay_columnar::encoding::schema::decode_schema;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::metrics::Metrics;
+use overlay_core::api::problem::Problem;
 use overlay_core::api::query_id::QueryId;
 use overlay_core::api::reason::Reason;
 use overlay_core::api::request::QuerySpec;
@@ -202,6 +203,12 @@ impl NodeConnection {
     pub async fn metrics(&self, timeout: Duration) -> Result<Metrics, Failure> {
         let request = with_timeout(wire::MetricsRequest {}, Some(timeout));
         Wire::from_wire(self.client.clone().get_metrics(request).await.map_err(to_failure)?.into_inner())
+    }
+
+    /// Returns the node's problems. Unlike [`Self::metrics`], it presents the cluster key, which reveals their texts.
+    pub async fn problems(&self, timeout: Duration) -> Result<Vec<Problem>, Failure> {
+        let request = self.with_credential(with_timeout(wire::MetricsRequest {}, Some(timeout)));
+        Wire::from_wire(self.client.clone().get_metrics(request).await.map_err(to_failure)?.into_inner().problems)
     }
 
     /// Returns the version of the data that the Leader would query now, or `None` if no stable version is available.

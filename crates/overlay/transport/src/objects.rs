@@ -2,6 +2,7 @@
 
 use futures::future::BoxFuture;
 use overlay_cluster::alerts::{AlertRule, Instance};
+use overlay_cluster::held::Held;
 use overlay_cluster::jobs::{BackupTask, JobSpec, Progress};
 use overlay_cluster::notifications::NotificationSettings;
 use overlay_cluster::publications::Publication;
@@ -50,6 +51,8 @@ pub enum ObjectRequest {
     AddJob(JobSpec),
     RemoveJob { name: String },
     BackUpNow,
+    Hold(Held),
+    TakeOver,
 }
 
 /// The end of a pause of an alert. A request without one resumes the alert.
@@ -241,7 +244,15 @@ impl Objects {
     /// Hides the origins of the webhooks and the details of jobs from callers who may not manage them.
     pub fn restricted_for(mut self, caller: &Principal) -> Objects {
         if !caller.may_tend() {
-            self.alerts.iter_mut().flat_map(|alert| &mut alert.rule.webhook).for_each(|url| *url = "(hidden)".into());
+            for alert in &mut self.alerts {
+                // The error can name recipients.
+                alert
+                    .rule
+                    .webhook
+                    .iter_mut()
+                    .chain(&mut alert.delivery_error)
+                    .for_each(|text| *text = "(hidden)".into());
+            }
         }
         if caller.role() < AccessRole::Admin {
             for job in &mut self.jobs {

@@ -8,6 +8,8 @@ use overlay_cluster::tables::names::is_object_name;
 use overlay_cluster::tokens::{AccessRole, AccessToken};
 use overlay_core::Team;
 use overlay_core::api::failure::Failure;
+use overlay_core::api::metrics::Metrics;
+use overlay_core::api::problem::Problem;
 use overlay_core::api::query_id::QueryId;
 use overlay_core::api::reason::Reason;
 use overlay_core::api::request::QuerySpec;
@@ -160,6 +162,17 @@ impl Principal {
         }
         self.audit(&action);
         Ok(spec)
+    }
+
+    /// Leaves only the kinds of the problems, unless the principal may read all tables. The texts name sites.
+    pub fn restrict_metrics(&self, mut metrics: Metrics) -> Metrics {
+        if *self == Principal::Anonymous || self.is_restricted() {
+            for problem in &mut metrics.problems {
+                let message = format!("There is a problem of the kind {}.", problem.kind.name());
+                *problem = Problem::new(problem.kind, "", message, "See it with a token for all tables.");
+            }
+        }
+        metrics
     }
 
     /// Removes the tables that the principal may not read from a status.

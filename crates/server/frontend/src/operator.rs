@@ -1,16 +1,12 @@
 //! The interface through which a frontend reads logs, injects faults and generates load. Callers must have the admin
-//! permission, except to list problems.
+//! permission.
 
 use futures::future::BoxFuture;
 use overlay_core::api::failure::Failure;
-use overlay_core::api::problem::Problem;
 use overlay_core::{NodeId, Team};
 
 /// Performs an operator's requests.
 pub trait OperatorService: Send + Sync + 'static {
-    /// Returns the current problems of this node.
-    fn problems(&self) -> Vec<Problem>;
-
     /// Returns the last lines of a member's log.
     fn log<'a>(&'a self, node: &'a NodeId) -> BoxFuture<'a, Result<Vec<String>, Failure>>;
 

@@ -452,8 +452,12 @@ impl Overlay for ClientServiceAdapter {
         Ok(Response::new(reply))
     }
 
-    async fn get_metrics(&self, _: Request<wire::MetricsRequest>) -> Result<Response<wire::MetricsReply>, Status> {
-        Ok(Response::new(Wire::into_wire(self.clients.leader_only.metrics())))
+    async fn get_metrics(
+        &self,
+        request: Request<wire::MetricsRequest>,
+    ) -> Result<Response<wire::MetricsReply>, Status> {
+        let metrics = Principal::of(request.extensions()).restrict_metrics(self.clients.leader_only.metrics());
+        Ok(Response::new(Wire::into_wire(metrics)))
     }
 
     async fn get_data_version(

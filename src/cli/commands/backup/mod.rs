@@ -3,6 +3,7 @@
 
 mod repair;
 pub mod restore;
+mod take_over;
 mod tokens;
 
 use std::num::NonZeroUsize;

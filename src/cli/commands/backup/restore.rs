@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures::{StreamExt, TryStreamExt, stream};
 use overlay_client::Client;
 use overlay_client::tables::new_change_id;
+use overlay_cluster::held::Held;
 use overlay_cluster::jobs::Job;
 use overlay_cluster::publications::Publication;
 use overlay_cluster::tables::names::{INSTRUMENTS_PREFIX, is_object_name};
@@ -30,7 +31,7 @@ use overlay_transport::devices::DeviceRequest;
 use overlay_transport::objects::{ObjectRequest, RulesChange};
 use overlay_transport::services::{TableEdit, TableWrite};
 
-use super::{CONCURRENT_COPIES, repair, report_omissions, tokens};
+use super::{CONCURRENT_COPIES, repair, report_omissions, take_over, tokens};
 use crate::cli::arguments::GlobalArgs;
 use crate::cli::error::{CliError, Exit, to_cli_error};
 use crate::cli::target;
@@ -38,12 +39,18 @@ use crate::cli::target;
 #[derive(Debug, clap::Args)]
 pub struct RestoreArgs {
     /// A directory, or s3://BUCKET/PREFIX
-    location: String,
+    #[arg(required_unless_present = "take_over")]
+    location: Option<String>,
+    /// Replace the original cluster: send its heartbeat and messages, and use its sessions at MQTT brokers
+    ///
+    /// Without this, a restored cluster holds those back. Without a location, it only releases them.
+    #[arg(long, conflicts_with_all = ["dry_run", "repair"])]
+    take_over: bool,
     /// The snapshot to restore [default: the latest that has rows]
-    #[arg(long, value_name = "NUMBER")]
+    #[arg(long, value_name = "NUMBER", requires = "location")]
     snapshot: Option<u32>,
     /// Restore only this table with its sites, flags and calibrations, and no tokens
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", requires = "location")]
     table: Option<String>,
     /// Give that table another name
     #[arg(long = "as", value_name = "NEW_NAME", requires = "table", value_parser = parse_name)]
@@ -52,7 +59,7 @@ pub struct RestoreArgs {
     #[arg(long)]
     dry_run: bool,
     /// Leave retention off, so that rows that have expired since the backup are kept
-    #[arg(long)]
+    #[arg(long, requires = "location")]
     no_retention: bool,
     /// Only replace the cluster's corrupt and lost files by their copies in the backup
     #[arg(long, conflicts_with_all = ["snapshot", "new_name", "dry_run", "no_retention"])]
@@ -68,7 +75,13 @@ pub fn run(global: &GlobalArgs, arguments: &RestoreArgs) -> Result<Exit, CliErro
     let runtime = target::io_runtime()?;
     let client = (!arguments.dry_run).then(|| target::leader_client(global, &runtime)).transpose()?;
     runtime.block_on(async {
-        let archive = Archive::open(&arguments.location).map_err(CliError::from_export)?;
+        let Some(location) = &arguments.location else {
+            if let Some(client) = &client {
+                take_over::release(client).await?;
+            }
+            return Ok(Exit::OK);
+        };
+        let archive = Archive::open(location).map_err(CliError::from_export)?;
         if arguments.repair
             && let Some(client) = &client
         {
@@ -112,6 +125,11 @@ pub fn run(global: &GlobalArgs, arguments: &RestoreArgs) -> Result<Exit, CliErro
         let schedules =
             snapshot.tables.extract_if(.., |table| table.object::<Job>().is_some_and(|job| job.is_backup()));
         let had_schedule = schedules.count() > 0;
+        snapshot.tables.retain(|table| table.object::<Held>().is_none());
+        if !arguments.take_over {
+            let created = snapshot.tables.iter().filter(|table| !restore.existing.contains_key(&table.name));
+            take_over::hold(client, created).await?;
+        }
         let is_empty = snapshot.tables.is_empty();
         let saved_tokens = snapshot.tokens.take();
         snapshot.tables.sort_by_key(Step::of);
@@ -145,11 +163,16 @@ pub fn run(global: &GlobalArgs, arguments: &RestoreArgs) -> Result<Exit, CliErro
             return Err(error.hint("it is the backup of an empty node; check the location and --snapshot"));
         }
         if had_schedule {
-            eprintln!("note: a restore schedules no backups; run `overlay backup {} --every 1d`", arguments.location);
+            eprintln!("note: a restore schedules no backups; run `overlay backup {location} --every 1d`");
         }
         println!("restored snapshot {number}: {}", snapshot.summary());
         let exit = report_omissions(&snapshot);
         let entries = client.list_for_write().await.map_err(to_cli_error(client))?;
+        if arguments.take_over {
+            take_over::release(client).await?;
+        } else {
+            take_over::explain(&entries);
+        }
         let has_expired_rows = report_expired(&entries, &snapshot);
         if !problems.is_empty() {
             let names: Vec<&str> = problems.keys().map(String::as_str).collect();

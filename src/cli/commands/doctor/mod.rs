@@ -5,9 +5,9 @@
 //! - [`local_host`], [`host_sharing`] and [`data`] check this host's configuration, ports, disks, sockets and data.
 //! - [`probe`] requests the status of all nodes concurrently, with a timeout of two seconds.
 //! - [`nodes`], [`links`], [`clocks`], [`shared_disks`] and [`missing_partitions`] evaluate the responses.
-//! - [`node_storage`] reports the full disks and damaged files that the nodes have found.
+//! - [`problems`] lists the problems that the nodes report, and [`node_storage`] the files that they have recovered.
 //! - [`unassigned_days`] uses the local files and the Leader's status to find days that no node serves.
-//! - [`tables`] asks the Leader for tables whose retention is paused, or whose declaration misses readings.
+//! - [`tables`] asks the Leader for tables whose declaration misses readings.
 //! - [`finding`] renders the report.
 
 mod clocks;
@@ -20,6 +20,7 @@ mod missing_partitions;
 mod node_storage;
 mod nodes;
 mod probe;
+mod problems;
 mod shared_disks;
 mod tables;
 mod unassigned_days;
@@ -92,8 +93,8 @@ fn run_checks(global_args: &GlobalArgs, report: &mut DoctorReport) -> Result<(),
     let mut node_findings = nodes::check_configured_nodes(&target, &probes, &flag);
     node_findings.extend(nodes::check_joined_nodes(&target, &probes, &flag));
     node_findings.extend(links::check_udp_blocked(&target.config, &probes));
-    node_findings.extend(nodes::check_majority(&probes));
     report.add("nodes", node_findings);
+    report.add("health", runtime.block_on(problems::check(&target, &probes)));
     let fault_warning = faults::active_faults(&target.config).map(|faults| {
         Finding::warning(format!("injected faults: {faults}"), format!("remove them with `overlay{flag} fault heal`"))
     });
@@ -111,9 +112,7 @@ fn run_checks(global_args: &GlobalArgs, report: &mut DoctorReport) -> Result<(),
             table_findings.push(Finding::warning(failure, format!("see `overlay{flag} job list` for its next run")));
         }
     }
-    let mut clock_findings = clocks::check_clocks(&probes);
-    clock_findings.extend(tables::check_retention(&entries, &flag));
-    report.add("clocks", clock_findings);
+    report.add("clocks", clocks::check_clocks(&probes));
     let mut data = match data {
         Ok((findings, unassigned)) => [findings, unassigned_days::check(&target.config, &unassigned, &probes)].concat(),
         Err(error) => vec![Finding::problem(format!("cannot check the data: {error}"), "try again")],
@@ -124,7 +123,7 @@ fn run_checks(global_args: &GlobalArgs, report: &mut DoctorReport) -> Result<(),
     report.add("overlay", missing_partitions::check(&target.config, &probes, &flag));
     let mut disk_findings = local_host::check_disks(&target.config);
     disk_findings.extend(shared_disks::check(&target.config, &probes));
-    disk_findings.extend(node_storage::check(&probes, &flag));
+    disk_findings.extend(node_storage::check(&probes));
     report.add("disk", disk_findings);
     Ok(())
 }

@@ -12,18 +12,7 @@ use overlay_output::table::format_count;
 use super::clocks::format_millis;
 use super::finding::Finding;
 use super::probe::{ClockOffset, Probe, ProbeOutcome, conflicting_address};
-use crate::cli::commands::status::describe_no_majority;
 use crate::cli::target::Target;
-
-/// Returns a problem for each side of the cluster that responds and has no majority.
-pub fn check_majority(probes: &[Probe]) -> Vec<Finding> {
-    let statuses = probes.iter().filter_map(Probe::status);
-    let by_leader: BTreeMap<_, _> =
-        statuses.filter_map(|status| Some((&status.leader, status.no_majority.as_ref()?))).collect();
-    let hint = "start or reconnect the unreachable members; if they are lost, see `overlay cluster force-majority`";
-    // Like a stopped node, this is normal while the hosts are started one after another.
-    by_leader.into_values().map(|reason| Finding::warning(describe_no_majority(reason), hint)).collect()
-}
 
 /// Returns a finding for each responding node, followed by findings for the unreachable nodes, grouped by host.
 pub fn check_configured_nodes(target: &Target, probes: &[Probe], config_flag: &str) -> Vec<Finding> {

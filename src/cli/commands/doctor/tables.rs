@@ -1,4 +1,4 @@
-//! Checks for tables whose retention is paused, for readings that a declaration misses, and for mistakes about units and sites.
+//! Checks for readings that a declaration misses, and for mistakes about units and sites.
 
 use std::time::Duration;
 
@@ -10,7 +10,6 @@ use overlay_core::time_zone::TimeZone;
 use super::finding::Finding;
 use super::probe::PROBE_TIMEOUT;
 use crate::cli::commands::air::site;
-use crate::cli::commands::table::PAUSE_CAUSE;
 use crate::cli::empty_result::{QueryExecutor, measures};
 
 /// How long to wait for the statements that read all tables of sites.
@@ -21,16 +20,6 @@ pub async fn list(client: &Client) -> Vec<(String, TableEntry)> {
     let list = client.call_leader(|node| node.tables().list());
     let Ok(Ok(entries)) = tokio::time::timeout(PROBE_TIMEOUT, list).await else { return Vec::new() };
     entries
-}
-
-/// Returns a warning for each table whose retention is paused.
-pub fn check_retention(entries: &[(String, TableEntry)], config_flag: &str) -> Vec<Finding> {
-    let findings = entries.iter().filter_map(|(name, entry)| {
-        let period = entry.paused_retention()?;
-        let hint = format!("if the clocks are right, run `overlay{config_flag} table retain {name} {period}`");
-        Some(Finding::warning(format!("retention of {name} is paused: {PAUSE_CAUSE}"), hint))
-    });
-    findings.collect()
 }
 
 /// Returns a warning for each column whose readings the air-quality views omit, and for channels that they do not

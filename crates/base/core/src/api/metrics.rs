@@ -9,6 +9,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::histogram::Histogram;
+use super::problem::Problem;
 
 /// The behavior of a metric over time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -61,7 +62,7 @@ macro_rules! node_metrics {
             team: String = Label One;
             /// The node's state: waiting, loading, ready or draining.
             state: String = Label One;
-            /// Whether the node is ready.
+            /// Whether the node passes its health check.
             is_healthy: bool = Label One;
             /// Number of running queries and scans.
             active_requests: u32 = Gauge One;
@@ -319,6 +320,9 @@ node_metrics!(define {
     pub query_duration: Histogram,
     /// The time from submission until the query started.
     pub query_wait: Histogram,
+    /// The problems of the node and of the cluster as it sees it, the most urgent first.
+    #[serde(default)]
+    pub problems: Vec<Problem>,
 });
 table_metrics!(define {
     /// The availability of one table, as one node sees it.

@@ -4,10 +4,12 @@
 //! they end in a base unit (seconds, bytes), and counters end in `_total`. A node's id, role, team and state are not
 //! numeric, so they are exposed as labels of `overlay_node_info`.
 
+use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
 use super::histogram::{BOUNDS_MS, Histogram};
 use super::metrics::{FlowMetrics, MetricKind, MetricRow, Metrics, OutcomeMetrics, PeerMetrics, TableMetrics, Unit};
+use super::problem::ProblemKind;
 
 /// An exposition format. The formats differ in how metric families are named and in the end-of-file marker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -71,6 +73,7 @@ pub fn format_metrics(nodes: &[Metrics], format: ScrapeFormat) -> String {
     let outcomes =
         labeled_samples(nodes, "outcome", |node| node.outcomes.iter().map(|row| (&row.outcome, row.numbers())));
     write_families(&mut output, format, "", OutcomeMetrics::ROWS, &outcomes);
+    write_problems(&mut output, format, nodes);
     let help = "Time from the submission of a query until its result was computed.";
     write_histograms(&mut output, format, "overlay_query_duration_seconds", help, nodes, |node| &node.query_duration);
     let help = "Time from the submission of a query until it started.";
@@ -95,6 +98,22 @@ fn labeled_samples<'a, Rows: Iterator<Item = (&'a String, Vec<Option<f64>>)>>(
         }
     }
     samples
+}
+
+/// Appends the number of problems of each kind. An alert rule inherits the label `severity`.
+fn write_problems(output: &mut String, format: ScrapeFormat, nodes: &[Metrics]) {
+    output.push_str(&format.family_header("overlay_problems", "gauge", "Number of current problems, by kind."));
+    for node in nodes {
+        let id = escape_label(&node.process_id);
+        let present = node.problems.iter().map(|problem| &problem.kind);
+        for kind in BTreeSet::from_iter(ProblemKind::ALL.iter().chain(present.clone())) {
+            let name = kind.name();
+            let severity = if kind.health().passes() { "warning" } else { "critical" };
+            let count = present.clone().filter(|other| *other == kind).count();
+            let _ =
+                writeln!(output, "overlay_problems{{node=\"{id}\",kind=\"{name}\",severity=\"{severity}\"}} {count}");
+        }
+    }
 }
 
 /// Appends a metric family with one histogram for each node.
@@ -164,12 +183,14 @@ fn escape_label(value: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::api::problem::Problem;
 
     #[test]
     fn each_family_appears_once_with_samples_of_all_nodes() {
         let flow = FlowMetrics { flow: "a\"b".into(), admitted: 7, wait_p50_us: Some(1_500), ..FlowMetrics::default() };
         let leader = Metrics { process_id: "A".into(), uptime_ms: 2_500, flows: vec![flow], ..Metrics::default() };
-        let worker = Metrics { process_id: "B".into(), cpu_ms: Some(750), ..Metrics::default() };
+        let problems = vec![Problem::new(ProblemKind::Backup, "", "", "")];
+        let worker = Metrics { process_id: "B".into(), cpu_ms: Some(750), problems, ..Metrics::default() };
         let open_metrics = format_metrics(std::slice::from_ref(&leader), ScrapeFormat::OpenMetrics);
         for line in ["# TYPE overlay_node info", "# TYPE overlay_team_queries_admitted counter"] {
             assert!(open_metrics.lines().any(|actual| actual == line), "{line} is not in\n{open_metrics}");
@@ -183,6 +204,8 @@ mod tests {
             "# TYPE overlay_uptime_seconds gauge",
             "overlay_uptime_seconds{node=\"A\"} 2.5",
             "overlay_uptime_seconds{node=\"B\"} 0",
+            "overlay_problems{node=\"A\",kind=\"device_budget\",severity=\"warning\"} 0",
+            "overlay_problems{node=\"B\",kind=\"backup\",severity=\"critical\"} 1",
             "# TYPE overlay_cpu_seconds_total counter",
             "overlay_cpu_seconds_total{node=\"B\"} 0.75",
             "overlay_team_queries_admitted_total{node=\"A\",team=\"a\\\"b\"} 7",

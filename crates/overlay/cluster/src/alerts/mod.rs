@@ -6,6 +6,7 @@
 //!
 //! Rows come worst first. The Leader follows all of them, while the catalog and each notification keep only the first.
 
+mod recipients;
 mod transitions;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -98,6 +99,9 @@ pub struct Alert {
     /// evaluation outside a pause announces all that fires.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub muted_since: Option<u64>,
+    /// The id of the last notification that each recipient has got, while the outbox keeps it for another.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub delivered: BTreeMap<String, String>,
 }
 
 impl Object for Alert {
@@ -270,7 +274,14 @@ impl Evaluation {
 impl Alert {
     /// Creates an alert that has not been evaluated.
     pub fn new(rule: AlertRule) -> Alert {
-        Alert { rule, instances: Vec::new(), outbox: VecDeque::new(), dropped: 0, muted_since: None }
+        Alert {
+            rule,
+            instances: Vec::new(),
+            outbox: VecDeque::new(),
+            dropped: 0,
+            muted_since: None,
+            delivered: BTreeMap::new(),
+        }
     }
 
     /// Replaces the rule, and keeps the pause and the instances. A new webhook is told about those that fire.
@@ -288,15 +299,6 @@ impl Alert {
         // The air at a site that is no longer watched has not improved.
         let sites = &self.rule.sites;
         self.instances.retain(|it| sites.is_empty() || it.row.labels.get(SITE_ID).is_none_or(|id| sites.contains(id)));
-    }
-
-    /// Removes the notifications that were delivered. If `has_failed`, also gives up those that are too old.
-    pub fn settle(&mut self, delivered: &[Notification], has_failed: bool, now_ms: u64) {
-        self.outbox.retain(|notification| !delivered.contains(notification));
-        let count = self.outbox.len();
-        self.outbox.retain(|notification| !has_failed || now_ms.saturating_sub(notification.at) < RETRY_MS_MAX);
-        self.dropped += (count - self.outbox.len()) as u64;
-        self.trim_outbox();
     }
 
     /// Returns a notification about the `announced` and the `ended` instances, after which those in `firing` fire. If it

@@ -292,6 +292,23 @@ fn a_full_alert_drops_the_oldest_notifications_and_can_be_stored() {
 }
 
 #[test]
+fn a_notification_stays_until_every_recipient_has_it() {
+    let mut leader = Leader::new(None, 60);
+    leader.evaluate(&rows(["a"]), 0);
+    leader.evaluate(&rows(["a", "b"]), 1);
+    let mut alert = leader.alert;
+    let ids = Vec::from_iter(alert.outbox.iter().map(Notification::id));
+    let recipients = ["ana", "bo"].map(str::to_owned);
+    for (recipient, index, pending) in [("ana", 1, [0, 2]), ("ana", 0, [0, 2]), ("bo", 0, [0, 1]), ("bo", 1, [0, 0])] {
+        alert.record_delivery(recipient, &ids[index]);
+        alert.settle(&recipients, false, 2);
+        alert = serde_json::from_value(json!(alert)).unwrap();
+        assert_eq!(recipients.each_ref().map(|recipient| alert.pending(recipient).count()), pending);
+    }
+    assert!(alert.outbox.is_empty() && alert.delivered.is_empty());
+}
+
+#[test]
 fn a_notification_is_given_up_only_after_a_day_and_a_failure() {
     let mut leader = Leader::new(None, 60);
     leader.evaluate(&rows(["a"]), 0);

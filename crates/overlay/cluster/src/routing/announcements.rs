@@ -137,6 +137,8 @@ pub struct Announcement {
     pub disk_bytes_free: u64,
     /// Whether the node cannot store new partitions. It then leads only if no other node can.
     pub is_disk_full: bool,
+    /// Whether the node's disk fails, or it keeps refusing writes. The Leader then sends no heartbeat.
+    pub refuses_readings: bool,
     /// The partitions that the catalog has dropped but that the node's queries may still read, sorted by id.
     pub pinned_partitions: Arc<Vec<PartitionId>>,
     /// The placement of partitions. Only the Leader publishes one.

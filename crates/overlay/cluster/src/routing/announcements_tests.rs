@@ -32,6 +32,7 @@ fn full_announcement(
         shared_digest: 0,
         disk_bytes_free: 0,
         is_disk_full: false,
+        refuses_readings: false,
         strategies: None,
         pinned_partitions: Arc::default(),
         nonce: 0,

@@ -123,6 +123,7 @@ mod tests {
             shared_digest: 0,
             disk_bytes_free: 0,
             is_disk_full: false,
+            refuses_readings: false,
             strategies: None,
             pinned_partitions: Arc::default(),
             nonce: 0,

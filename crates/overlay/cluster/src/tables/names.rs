@@ -6,6 +6,7 @@ pub(crate) const PUBLICATION_PREFIX: &str = "overlay_public_";
 pub(crate) const NETWORK_PREFIX: &str = "overlay_network_";
 pub(crate) const SUBSCRIPTION_PREFIX: &str = "overlay_broker_";
 pub(crate) const NOTIFICATION_PREFIX: &str = "overlay_notify_";
+pub(crate) const HELD_PREFIX: &str = "overlay_held_";
 pub(crate) const MAPPING_PREFIX: &str = "overlay_mapping_";
 /// Starts the name of the object that has the instruments of a table's devices.
 pub const INSTRUMENTS_PREFIX: &str = "overlay_instruments_";
@@ -23,6 +24,7 @@ pub fn is_object_name(name: &str) -> bool {
         NETWORK_PREFIX,
         SUBSCRIPTION_PREFIX,
         NOTIFICATION_PREFIX,
+        HELD_PREFIX,
         MAPPING_PREFIX,
         INSTRUMENTS_PREFIX,
     ]

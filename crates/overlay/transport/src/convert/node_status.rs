@@ -3,10 +3,11 @@
 use overlay_core::api::failure::Failure;
 use overlay_core::api::histogram::Histogram;
 use overlay_core::api::metrics::{FlowMetrics, Metrics, OutcomeMetrics, PeerMetrics, TableMetrics};
+use overlay_core::api::problem::{Problem, ProblemKind};
 use overlay_core::api::status::{MemberStatus, NodeStatus, PartitionStatus};
 use overlay_core::{flow_metrics, node_metrics, outcome_metrics, peer_metrics, table_metrics};
 
-use super::{Wire, message};
+use super::{Wire, message, representation};
 use crate::grpc_status::malformed;
 use crate::services::LogRequest;
 use crate::wire;
@@ -33,6 +34,11 @@ message! {
     }
 }
 
+message! { Problem as wire::Problem { kind, subject, message, remedy } }
+representation!(ProblemKind as String, |kind| kind.name(), |name| {
+    Ok(serde_json::from_value(name.into()).unwrap_or(ProblemKind::Other))
+});
+
 message! { LogRequest as wire::LogsRequest { node: process_id, lines, follow } }
 
 /// Passes the fields of a table of metrics to `message!`.
@@ -48,7 +54,7 @@ peer_metrics!(metrics_message { PeerMetrics as wire::PeerMetrics });
 table_metrics!(metrics_message { TableMetrics as wire::TableMetrics });
 outcome_metrics!(metrics_message { OutcomeMetrics as wire::OutcomeMetrics });
 node_metrics!(metrics_message {
-    Metrics as wire::MetricsReply, flows, peers, tables, outcomes, query_duration, query_wait
+    Metrics as wire::MetricsReply, flows, peers, tables, outcomes, query_duration, query_wait, problems
 });
 
 impl Wire<Option<wire::Histogram>> for Histogram {

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
+use overlay_core::api::problem::Health;
 use serde_json::json;
 
 use super::cluster::Frontend;
@@ -16,25 +17,9 @@ pub(super) async fn cluster_health(State(frontend): Frontend) -> Response {
     let metrics = frontend.service.metrics();
     let missing: u64 = metrics.tables.iter().map(|table| table.partitions_missing).sum();
     let under_replicated: u64 = metrics.tables.iter().map(|table| table.partitions_under_replicated).sum();
-    let problems = BTreeSet::from_iter(frontend.operator.problems().into_iter().map(|problem| problem.kind));
-    // No member can return with the rows that a single node has lost. Failing for ever would hide its next fault.
-    let awaits_partitions = missing > 0 && (metrics.members > 1 || !metrics.is_healthy);
-    let has_unreadable_data = awaits_partitions || metrics.members_unreported > 0 || metrics.tables_in_conflict > 0;
-    let (code, status) = if problems.iter().any(|kind| kind.fails_health_check()) {
-        (StatusCode::SERVICE_UNAVAILABLE, "failing")
-    } else if !metrics.has_leader || !metrics.has_majority || has_unreadable_data {
-        (StatusCode::SERVICE_UNAVAILABLE, "unavailable")
-    } else if under_replicated > 0
-        || missing > 0
-        || !problems.is_empty()
-        || metrics.members_dead > 0
-        || metrics.members_disk_full > 0
-        || metrics.tables_retention_paused > 0
-    {
-        (StatusCode::OK, "degraded")
-    } else {
-        (StatusCode::OK, "ok")
-    };
+    let problems = BTreeSet::from_iter(metrics.problems.iter().map(|problem| problem.kind));
+    let status = Health::of(&metrics.problems);
+    let code = if status.passes() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     let body = json!({
         "status": status,
         "problems": problems,

@@ -22,7 +22,7 @@ pub(super) fn routes() -> [(&'static str, MethodRouter<Arc<HttpFrontend>>); 3] {
 }
 
 async fn problems(State(frontend): Frontend) -> Response {
-    json_response(&frontend.operator.problems())
+    json_response(&frontend.service.metrics().problems)
 }
 
 async fn manage(State(frontend): Frontend, head: Parts, body: Body) -> Outcome {

@@ -13,7 +13,6 @@ use futures::TryStreamExt;
 use futures::future::BoxFuture;
 use overlay_core::NodeId;
 use overlay_core::api::failure::Failure;
-use overlay_core::api::problem::Problem;
 use overlay_core::api::reason::Reason;
 use overlay_frontend::operator::{Fault, Load, OperatorService};
 use overlay_runtime::log_stream::LogStreams;
@@ -82,10 +81,6 @@ impl Operator {
 }
 
 impl OperatorService for Operator {
-    fn problems(&self) -> Vec<Problem> {
-        self.monitor.node().problems().current()
-    }
-
     fn log<'a>(&'a self, id: &'a NodeId) -> BoxFuture<'a, Result<Vec<String>, Failure>> {
         Box::pin(async move {
             let node = self.monitor.node();

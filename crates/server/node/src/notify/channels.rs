@@ -2,9 +2,12 @@
 //!
 //! No error contains a URL or a password. Nothing here logs, because the log may be on a disk that hangs.
 
+use std::collections::BTreeSet;
 use std::sync::OnceLock;
 use std::time::Duration;
 
+use futures::future::join_all;
+pub use overlay_cluster::notifications::MAILTO;
 use overlay_cluster::notifications::NotificationSettings;
 use reqwest::{Client, StatusCode};
 use serde_json::{Value, json};
@@ -13,8 +16,6 @@ use url::Url;
 use super::mail::{MASK, MailServer, Mailer, recipients};
 use crate::http_client::{client_builder, describe, public_client};
 
-/// Starts a destination that consists of e-mail addresses.
-pub const MAILTO: &str = "mailto:";
 /// The time limit of one HTTP request.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -27,7 +28,6 @@ pub struct Message {
     pub fields: Value,
     /// The name of the array in `fields` that is emptied if the body is too large.
     pub details_field: &'static str,
-    pub is_test: bool,
     /// Whether it must not be posted to the node's own host or network.
     pub is_public_only: bool,
 }
@@ -52,10 +52,10 @@ impl Channels {
 
     /// Sends a message once, and describes the response or the failure.
     pub async fn send(&self, destination: &str, message: &Message) -> Result<String, String> {
-        let Message { id, text, fields, details_field, is_test, is_public_only } = message;
+        let Message { id, text, fields, details_field, is_public_only } = message;
         if let Some(addresses) = destination.strip_prefix(MAILTO) {
             let mailer = self.mailer.as_ref().map_err(String::clone)?;
-            return mailer.send(addresses, id, text, *is_test).await;
+            return mailer.send(addresses, id, text).await;
         }
         let client = if *is_public_only { public_client(destination, TIMEOUT).await? } else { self.http()? };
         let mut body = fields.clone();
@@ -71,6 +71,24 @@ impl Channels {
             status = Self::post(&client, destination, id, &body).await?;
         }
         describe_status(status)
+    }
+
+    /// Sends a message once to each recipient of a destination. The error describes all who did not get it.
+    pub async fn send_to_each(&self, destination: &str, message: &Message) -> Result<String, String> {
+        let recipients = each_recipient(destination);
+        if recipients.len() == 1 {
+            return self.send(destination, message).await;
+        }
+        let outcomes = join_all(recipients.iter().map(|recipient| self.send(recipient, message))).await;
+        let mut response = String::new();
+        let mut errors = Vec::new();
+        for (recipient, outcome) in recipients.iter().zip(outcomes) {
+            match outcome {
+                Ok(description) => response = description,
+                Err(error) => errors.push(format!("{}: {error}", masked(recipient))),
+            }
+        }
+        if errors.is_empty() { Ok(response) } else { Err(errors.join("; ")) }
     }
 
     /// Requests the URL of a heartbeat, and describes the response or the failure.
@@ -116,6 +134,13 @@ pub fn check_destination(destination: &str, settings: &NotificationSettings) -> 
 
 fn check_url(name: &str, url: &str) -> Result<(), String> {
     web_origin(url).map(drop).ok_or_else(|| format!("the {name} must be an http:// or https:// URL"))
+}
+
+/// Divides a destination into one for each recipient, so that each succeeds or fails by itself.
+pub fn each_recipient(destination: &str) -> Vec<String> {
+    let Some(addresses) = destination.strip_prefix(MAILTO) else { return vec![destination.to_owned()] };
+    let distinct = BTreeSet::from_iter(addresses.split(',').map(|address| format!("{MAILTO}{}", address.trim())));
+    Vec::from_iter(distinct)
 }
 
 /// Returns enough of a destination to recognise it: the origin of a URL, or addresses like `mailto:a***@example.org`.

@@ -76,8 +76,8 @@ impl Mailer {
         Ok(Mailer { transport: transport.port(port), from })
     }
 
-    /// Sends a text, whose first line is also the subject. Only a test fails if some of the recipients are refused.
-    pub(super) async fn send(&self, addresses: &str, id: &str, text: &str, is_test: bool) -> Result<String, String> {
+    /// Sends a text, whose first line is also the subject. Fails if any recipient is refused.
+    pub(super) async fn send(&self, addresses: &str, id: &str, text: &str) -> Result<String, String> {
         let mut message = Message::builder()
             .from(Mailbox::new(Some("Overlay".to_owned()), self.from.clone()))
             .message_id(Some(format!("<{id}@{}>", self.from.domain())))
@@ -87,7 +87,7 @@ impl Mailer {
             message = message.to(Mailbox::new(None, address));
         }
         let message = message.body(text.to_owned()).map_err(|error| error.to_string())?;
-        let transport: Transport = self.transport.clone().allow_partial_recipients(!is_test).build();
+        let transport: Transport = self.transport.clone().build();
         match tokio::time::timeout(TIMEOUT, transport.send(message)).await {
             Ok(Ok(_)) => Ok("the mail server accepted the message".to_owned()),
             Ok(Err(error)) => Err(describe(error)),

@@ -1,5 +1,8 @@
 //! Reports the problems of this node, and sends the heartbeat while it leads.
 //!
+//! The heartbeat needs evidence: a recent check by [`Notifier::follow_cluster`] that has found no problem which
+//! [stops](ProblemKind::stops_heartbeat) it. A check that hangs therefore stops it too.
+//!
 //! Invariant: [`Notifier::run`] does not log, open a file or take the membership lock, all of which block while the
 //! disk hangs. [`Notifier::follow_cluster`] copies the required state beforehand.
 
@@ -10,14 +13,14 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use overlay_cluster::alerts::Alert;
-use overlay_cluster::liveness::MemberState;
+use overlay_cluster::held::{HELD_BACK, Held};
 use overlay_cluster::notifications::NotificationSettings;
 use overlay_cluster::tables::TableCatalog;
 use overlay_core::NodeId;
 use overlay_membership::context::NodeContext;
 use overlay_runtime::environment::WallClock;
 use overlay_runtime::periodic;
-use overlay_runtime::problems::{Problem, ProblemKind};
+use overlay_runtime::problems::{Problem, ProblemKind, Problems};
 use overlay_runtime::state_disk::StateDisk;
 use overlay_transport::objects::TestDelivery;
 use parking_lot::Mutex;
@@ -26,13 +29,19 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::channels::{Channels, MAILTO, Message, masked};
+use super::channels::{Channels, MAILTO, Message, each_recipient, masked};
 use super::reports::{self, Report, Reports, Status};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(60);
-/// The time after which a dead member is reported. It is longer than a reboot.
-const MEMBER_ABSENCE_MIN: Duration = Duration::from_secs(300);
+/// The interval at which the Leader looks for problems that no event reveals.
+const INSPECTION_INTERVAL: Duration = Duration::from_secs(5);
+/// The age beyond which an inspection no longer justifies a heartbeat.
+const INSPECTION_AGE_MAX: Duration = Duration::from_secs(30);
+/// The time after which a problem of the cluster is reported. It is longer than a reboot.
+const CLUSTER_PROBLEM_DELAY: Duration = Duration::from_secs(300);
+/// The time after which a failed delivery is reported. Most succeed within it.
+const DELIVERY_PROBLEM_DELAY: Duration = Duration::from_secs(60);
 
 /// The sender of one node's messages.
 pub struct Notifier {
@@ -45,10 +54,14 @@ pub struct Notifier {
 
 struct State {
     channels: Arc<Channels>,
+    /// Has one destination for each recipient.
     by_destination: BTreeMap<String, Reports>,
     /// Whether the destinations are those of the alerts, because the settings have none.
     uses_alerts: bool,
-    is_leading: bool,
+    /// The time of the last inspection, and the problems of the cluster then. Only the Leader has any.
+    inspection: Option<(Instant, Vec<Problem>)>,
+    /// The time since which each problem has lasted.
+    first_seen: BTreeMap<(ProblemKind, String), Instant>,
     last_heartbeat: Option<Instant>,
     heartbeat_error: Option<String>,
 }
@@ -60,7 +73,8 @@ impl Notifier {
             channels: Arc::new(Channels::new(NotificationSettings::default())),
             by_destination: BTreeMap::new(),
             uses_alerts: true,
-            is_leading: false,
+            inspection: None,
+            first_seen: BTreeMap::new(),
             // A node that keeps crashing must not look alive.
             last_heartbeat: Some(Instant::now()),
             heartbeat_error: None,
@@ -71,10 +85,19 @@ impl Notifier {
     /// Adopts the settings of a catalog, and returns their clients. It may read files.
     pub fn configure(&self, catalog: &TableCatalog) -> Arc<Channels> {
         let settings = NotificationSettings::of(catalog);
-        let mut destinations = own_destinations(&settings);
-        let uses_alerts = destinations.is_empty();
+        let held = Held::of(catalog);
+        let mut destinations = BTreeSet::new();
+        let uses_alerts = settings.destinations().is_empty();
+        for destination in settings.destinations() {
+            if !held.contains(NotificationSettings::NAME, &destination) {
+                destinations.extend(each_recipient(&destination));
+            }
+        }
         if uses_alerts {
-            destinations.extend(catalog.objects::<Alert>().into_iter().filter_map(|alert| alert.rule.webhook));
+            for Alert { rule, .. } in catalog.objects() {
+                let destination = rule.webhook.filter(|destination| !held.contains(&rule.name, destination));
+                destinations.extend(destination.iter().flat_map(|destination| each_recipient(destination)));
+            }
         }
         let mut channels = Arc::clone(&self.state.lock().channels);
         let has_changed = channels.settings != settings;
@@ -94,7 +117,7 @@ impl Notifier {
         if has_changed {
             state.channels = Arc::clone(&channels);
             state.by_destination.values_mut().for_each(Reports::forget_failure);
-            if state.is_leading {
+            if state.inspection.is_some() {
                 state.last_heartbeat = None;
             }
             state.heartbeat_error = None;
@@ -102,20 +125,39 @@ impl Notifier {
         channels
     }
 
-    /// Follows the settings and the members until the node stops.
-    pub async fn follow_cluster(self: Arc<Self>, node: Arc<NodeContext>) -> Infallible {
+    /// Follows the settings until the node stops. `inspect` makes the components update their problems, and `list`
+    /// returns all.
+    pub async fn follow_cluster(
+        self: Arc<Self>,
+        node: Arc<NodeContext>,
+        mut inspect: impl FnMut(),
+        list: impl Fn() -> Vec<Problem>,
+    ) -> Infallible {
         let mut configured = Weak::new();
         let mut checks = periodic(CHECK_INTERVAL);
         loop {
-            checks.tick().await;
+            let now = checks.tick().await;
             let catalog = node.membership.catalog().current();
             if !Arc::downgrade(&catalog).ptr_eq(&configured) {
+                // This precedes the settings, whose change makes a heartbeat due.
+                report_restored(&catalog, node.problems());
                 self.configure(&catalog);
                 configured = Arc::downgrade(&catalog);
             }
-            let is_leading = node.membership.is_leader() && node.no_majority().is_none();
-            self.state.lock().is_leading = is_leading;
-            report_dead_members(&node);
+            let is_leader = node.membership.is_leader();
+            // Only the Leader's inspection is costly.
+            if is_leader && self.state.lock().inspection.as_ref().is_some_and(|(at, _)| now < *at + INSPECTION_INTERVAL)
+            {
+                continue;
+            }
+            inspect();
+            let mut inspection = None;
+            if is_leader {
+                let mut problems = list();
+                problems.retain(|problem| problem.kind.is_about_cluster());
+                inspection = Some((now, problems));
+            }
+            self.state.lock().inspection = inspection;
         }
     }
 
@@ -126,7 +168,9 @@ impl Notifier {
         loop {
             checks.tick().await;
             disk.watch();
-            let problems = disk.problems().current();
+            self.report_errors(disk.problems());
+            let mut problems = disk.problems().current();
+            problems.extend(self.state.lock().inspection.iter().flat_map(|(_, of_cluster)| of_cluster.clone()));
             let now = Instant::now();
             self.observe(&problems, now);
             while deliveries.try_join_next().is_some() {}
@@ -143,12 +187,19 @@ impl Notifier {
     /// Records the problems that exist at `now`.
     pub fn observe(&self, problems: &[Problem], now: Instant) {
         let mut state = self.state.lock();
-        let mut problems = problems.to_vec();
-        if state.uses_alerts {
+        let earlier = std::mem::take(&mut state.first_seen);
+        let mut reportable = Vec::new();
+        for problem in problems {
+            let key = (problem.kind, problem.subject.clone());
+            let first_seen = earlier.get(&key).copied().unwrap_or(now);
+            state.first_seen.insert(key, first_seen);
             // The audience of an alert has not asked for minor problems.
-            problems.retain(|problem| problem.kind.fails_health_check());
+            let is_wanted = !state.uses_alerts || reports::is_urgent(problem);
+            if is_wanted && now - first_seen >= report_delay(problem.kind) {
+                reportable.push(problem.clone());
+            }
         }
-        state.by_destination.values_mut().for_each(|reports| reports.observe(&problems, now));
+        state.by_destination.values_mut().for_each(|reports| reports.observe(&reportable, now));
     }
 
     /// Sends each destination the message that was due at the last observation.
@@ -165,15 +216,18 @@ impl Notifier {
 
     /// Sends a test message with the current problems to each destination of the settings, and a heartbeat.
     pub async fn test(&self, channels: &Channels, problems: Vec<Problem>) -> Vec<TestDelivery> {
+        let is_restored = problems.iter().any(|problem| problem.kind == ProblemKind::Restored);
         let reports = Vec::from_iter(problems.into_iter().map(|problem| Report { problem, status: Status::Firing }));
         let message = self.message(&reports, true);
         let mut outcomes = Vec::new();
-        for destination in own_destinations(&channels.settings) {
+        for destination in channels.settings.destinations() {
             let name = if destination.starts_with(MAILTO) { "e-mail" } else { "webhook" };
-            outcomes.push((name, channels.send(&destination, &message).await));
+            outcomes.push((name, channels.send_to_each(&destination, &message).await));
         }
         if let Some(url) = &channels.settings.heartbeat {
-            outcomes.push(("heartbeat", channels.ping(url).await));
+            // The service could not tell it from the heartbeat of the original.
+            let outcome = if is_restored { Err(HELD_BACK.to_owned()) } else { channels.ping(url).await };
+            outcomes.push(("heartbeat", outcome));
         }
         let mut tests = Vec::new();
         for (name, outcome) in outcomes {
@@ -194,6 +248,21 @@ impl Notifier {
         errors
     }
 
+    /// Raises or clears the problem that the node's own messages are not delivered.
+    fn report_errors(&self, problems: &Problems) {
+        let state = self.state.lock();
+        let Some(error) = state.by_destination.values().find_map(Reports::error) else {
+            return problems.clear(ProblemKind::Delivery, "");
+        };
+        let message = format!("The messages about this node's problems are not delivered to everyone: {error}.");
+        problems.raise(
+            ProblemKind::Delivery,
+            "",
+            message,
+            "`overlay notify test` shows to whom. Correct the settings.",
+        );
+    }
+
     async fn deliver(&self, destination: String, due: Vec<Report>) {
         let channels = Arc::clone(&self.state.lock().channels);
         let outcome = channels.send(&destination, &self.message(&due, false)).await;
@@ -209,7 +278,8 @@ impl Notifier {
         let channels = {
             let mut state = self.state.lock();
             let is_due = state.last_heartbeat.is_none_or(|last| last.elapsed() >= HEARTBEAT_INTERVAL);
-            if !is_due || !state.is_leading || problems.iter().any(|problem| problem.kind.fails_health_check()) {
+            let is_inspected = state.inspection.as_ref().is_some_and(|(at, _)| at.elapsed() <= INSPECTION_AGE_MAX);
+            if !is_due || !is_inspected || problems.iter().any(|problem| problem.kind.stops_heartbeat()) {
                 return;
             }
             state.last_heartbeat = Some(Instant::now());
@@ -236,29 +306,30 @@ impl Notifier {
         let at = now.as_millis() as u64;
         // A receiver that was written for alerts expects `instances`.
         let fields = json!({ "node": self.id, "status": status, "at": at, "problems": reports, "instances": [] });
-        Message { id, text, fields, details_field: "problems", is_test, is_public_only: false }
+        Message { id, text, fields, details_field: "problems", is_public_only: false }
     }
 }
 
-fn own_destinations(settings: &NotificationSettings) -> BTreeSet<String> {
-    let mail = settings.email.iter().map(|addresses| format!("{MAILTO}{addresses}"));
-    mail.chain(settings.webhook.clone()).collect()
+/// Raises or clears the problem of a restored copy.
+fn report_restored(catalog: &TableCatalog, problems: &Problems) {
+    if Held::of(catalog).is_empty() {
+        return problems.clear(ProblemKind::Restored, "");
+    }
+    let message = "This is a restored copy. The heartbeat, and the restored alerts, notifications and subscriptions to \
+        brokers, are held back.";
+    problems.raise(
+        ProblemKind::Restored,
+        "",
+        message,
+        "If it replaces the original, run `overlay restore --take-over`.",
+    );
 }
 
-/// Raises a problem on the Leader for each dead member, which cannot report itself.
-fn report_dead_members(node: &NodeContext) {
-    let topology = node.membership.topology();
-    let mut dead = Vec::new();
-    for id in topology.members.keys().filter(|id| *id != node.me()) {
-        if node.membership.is_leader()
-            && let Some((liveness, duration)) = node.membership.liveness(id)
-            && liveness.state == MemberState::Down
-            && duration >= MEMBER_ABSENCE_MIN
-        {
-            let remedy = "Check its power and its network, or remove it with `overlay cluster leave --force`.";
-            node.problems().raise(ProblemKind::Member, id.as_str(), format!("Node {id} does not respond."), remedy);
-            dead.push(id);
-        }
+/// Returns how long a problem must last before it causes a message.
+fn report_delay(kind: ProblemKind) -> Duration {
+    match kind {
+        ProblemKind::Delivery => DELIVERY_PROBLEM_DELAY,
+        _ if kind.is_about_cluster() => CLUSTER_PROBLEM_DELAY,
+        _ => Duration::ZERO,
     }
-    node.problems().retain(ProblemKind::Member, |subject| dead.iter().any(|id| id.as_str() == subject));
 }

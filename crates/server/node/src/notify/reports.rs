@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use overlay_runtime::problems::{PROBLEMS_PER_KIND_MAX, Problem, ProblemKind};
+use overlay_runtime::problems::{Health, PROBLEMS_PER_KIND_MAX, Problem, ProblemKind};
 use serde::Serialize;
 use tokio::time::Instant;
 
@@ -18,7 +18,7 @@ const ABSENCE_FACTOR: u32 = 6;
 const MEMORY: Duration = Duration::from_secs(7 * 86_400);
 /// The maximum number of remembered problems of one kind: those that last, and as many that have ended.
 const ENTRIES_PER_KIND_MAX: usize = 2 * PROBLEMS_PER_KIND_MAX;
-/// After this many messages within a day, only problems that fail the health check cause another.
+/// After this many messages within a day, only urgent problems cause another.
 const MESSAGES_PER_DAY_MAX: usize = 12;
 /// The pause after a failed delivery. It doubles after each.
 const RETRY_PAUSE_MIN: Duration = Duration::from_secs(1);
@@ -103,7 +103,7 @@ impl Reports {
         }
     }
 
-    /// Returns the items of the message that is due, if one is. A problem that fails the health check is due daily.
+    /// Returns the items of the message that is due, if one is. An urgent problem is due daily.
     pub(super) fn due(&self, now: Instant) -> Vec<Report> {
         if self.retry.as_ref().is_some_and(|retry| now < retry.at) {
             return Vec::new();
@@ -114,14 +114,14 @@ impl Reports {
                 Told::Resolved => continue,
                 _ if now - *last_seen >= *absence_to_end => Status::Resolved,
                 Told::Nothing => Status::Firing,
-                Told::Firing(at) if problem.kind.fails_health_check() && *last_seen >= at + DAY => Status::Firing,
+                Told::Firing(at) if is_urgent(problem) && *last_seen >= at + DAY => Status::Firing,
                 Told::Firing(_) => continue,
             };
             due.push(Report { problem: problem.clone(), status });
         }
         let is_at_limit = self.sent.len() == MESSAGES_PER_DAY_MAX && now - self.sent[0] < DAY;
-        let is_urgent = due.iter().any(|report| report.problem.kind.fails_health_check());
-        if is_at_limit && !is_urgent { Vec::new() } else { due }
+        let has_urgent = due.iter().any(|report| is_urgent(&report.problem));
+        if is_at_limit && !has_urgent { Vec::new() } else { due }
     }
 
     /// Records that the destination has accepted a message.
@@ -153,6 +153,11 @@ impl Reports {
     pub(super) fn error(&self) -> Option<&str> {
         self.retry.as_ref().map(|retry| retry.error.as_str())
     }
+}
+
+/// Returns whether a problem threatens the readings themselves.
+pub(super) fn is_urgent(problem: &Problem) -> bool {
+    problem.kind.health() == Health::Failing
 }
 
 /// Returns the headline, followed by as many items as fit.

@@ -9,6 +9,7 @@ use overlay_cluster::liveness::{Liveness, MemberState};
 use overlay_cluster::routing::announcements::NodeState;
 use overlay_cluster::routing::{KnownPartition, MemberRole, TableId, Topology};
 use overlay_core::api::metrics::{FlowMetrics, Metrics, PeerMetrics};
+use overlay_core::api::problem::Health;
 use overlay_core::api::status::{LOG_GAP_DATE, MemberStatus, NodeStatus, PartitionStatus};
 use overlay_core::lengths::to_u32;
 use overlay_core::{NodeId, PartitionId};
@@ -20,6 +21,7 @@ use overlay_scheduler::fairness::Flow;
 use overlay_transport::grpc_status::micros;
 use overlay_transport::refusals::Refusals;
 
+use super::problems;
 use super::table_health::TableHealth;
 use crate::configured::local_datasets::HostData;
 use crate::query::runner::QueryRunner;
@@ -258,12 +260,13 @@ impl StatusView {
             true => admission.mean_service_time,
             false => node.scan_times.lock().average(),
         };
-        Metrics {
+        let mut metrics = Metrics {
             process_id: membership.me().to_string(),
             role: own_member.role.to_string(),
             team: own_member.team.to_string(),
             state: state.name().to_owned(),
-            is_healthy: state == NodeState::Ready,
+            is_healthy: true,
+            problems: Vec::new(),
             active_requests: to_u32(admission.active + node.running_scans.load(Ordering::Relaxed)),
             max_capacity: config.limits.concurrent_max as u32,
             queue_size: to_u32(admission.queued),
@@ -342,7 +345,10 @@ impl StatusView {
             query_wait: totals.queue_wait,
             peers: membership.round_trips().into_iter().map(peer_metrics).collect(),
             flows: admission.flows.iter().map(|(flow, counters)| flow_metrics(flow, counters)).collect(),
-        }
+        };
+        metrics.problems = problems::list(node, &metrics);
+        metrics.is_healthy = Health::of(&metrics.problems).passes();
+        metrics
     }
 
     fn data_source(&self) -> String {

@@ -33,6 +33,7 @@ use self::foundation::Foundation;
 use self::links::Links;
 use self::services::Services;
 use self::tables::Tables;
+use crate::air::service::alerts::watch::AlertWatch;
 use crate::members::identity::maintain_identity;
 use crate::notify::notifier::Notifier;
 use crate::replicas::garbage::GarbageCollector;
@@ -115,10 +116,17 @@ impl Node {
         }
         queries::spawn_tasks(&mut tasks, &runner, limiter);
         tables.spawn_maintenance(&mut tasks);
-        tasks.spawn(services.alerts.run().map(|never| match never {}));
+        tasks.spawn(Arc::clone(&services.alerts).run().map(|never| match never {}));
         tasks.spawn(services.jobs.run().map(|never| match never {}));
         tables.spawn_storage_tasks(&mut tasks, &runner.relay, new_queues, garbage);
-        tasks.spawn(Arc::clone(&notifier).follow_cluster(Arc::clone(node)).map(|never| match never {}));
+        let live = Arc::clone(&services.status_view.live);
+        let mut alert_watch = AlertWatch::new(services.alerts);
+        let inspect = move || {
+            live.report_refusals();
+            alert_watch.inspect();
+        };
+        let list = move || services.status_view.metrics().problems;
+        tasks.spawn(Arc::clone(&notifier).follow_cluster(Arc::clone(node), inspect, list).map(|never| match never {}));
         let notify_runtime = environment.threads.isolated_runtime("notify").map_err(|error| startup_error(&error))?;
         let disk = Arc::clone(node.membership.state_dir().disk());
         tasks.spawn_on(notifier.run(disk).map(|never| match never {}), notify_runtime.handle());

@@ -51,6 +51,7 @@ pub struct Services {
     pub departures: Arc<DepartureManager>,
     pub alerts: Arc<Alerts>,
     pub jobs: Arc<Jobs>,
+    pub status_view: StatusView,
     pub log: Arc<LogStreams>,
     pub operator: Arc<Operator>,
 }
@@ -201,7 +202,7 @@ impl Services {
             .merge(http_routes.clone());
         let routes = frontends.merge(mesh::routes(&runner.mesh));
         let endpoints = Endpoints { peers, clients, routes, importer, device_routes, devices };
-        Services { endpoints, http_routes, join_tokens, departures, alerts, jobs, log, operator }
+        Services { endpoints, http_routes, join_tokens, departures, alerts, jobs, status_view, log, operator }
     }
 }
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use overlay_cluster::devices::Subscription;
+use overlay_cluster::held::Held;
 use overlay_frontend::air::mqtt::{Intake, subscriber};
 use overlay_membership::Membership;
 use overlay_runtime::periodic;
@@ -28,7 +29,13 @@ pub async fn run(membership: Arc<Membership>, intake: Intake) -> Infallible {
         if is_unused || !may_subscribe(&membership) || !membership.is_synchronized() {
             continue;
         }
-        for subscription in membership.catalog().current().objects::<Subscription>() {
+        let catalog = membership.catalog().current();
+        let held = Held::of(&catalog);
+        for subscription in catalog.objects::<Subscription>() {
+            // A restored copy would take the session, and with it the messages, from the original.
+            if held.contains(&subscription.name, &subscription.url) {
+                continue;
+            }
             let entry = running.entry(subscription.name.clone());
             entry.or_insert_with(|| tasks.spawn(run_one(Arc::clone(&membership), intake.clone(), subscription)));
         }

@@ -28,15 +28,7 @@ pub(super) fn compose(rule: &AlertRule, notification: &Notification, purpose: Pu
         "instances": instances,
     });
     let text = alert_text::message(rule, notification, purpose);
-    let is_test = purpose == Purpose::Test;
-    Message {
-        id: notification.id(),
-        text,
-        fields,
-        details_field: "instances",
-        is_test,
-        is_public_only: rule.is_public_only,
-    }
+    Message { id: notification.id(), text, fields, details_field: "instances", is_public_only: rule.is_public_only }
 }
 
 fn status_name(purpose: Purpose, is_firing: bool) -> &'static str {

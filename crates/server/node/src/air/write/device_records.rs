@@ -164,7 +164,10 @@ impl DeviceRecords {
         for (table, _) in catalog.iter().filter(|_| self.node.membership.is_leader()) {
             let Some(period) = catalog.entry(table).and_then(|entry| entry.paused_retention()) else { continue };
             let message = format!("Old rows of {table} are no longer deleted, because the clock has jumped ahead.");
-            let remedy = format!("To keep only the last {period} again, choose Resume in the console's Settings.");
+            let remedy = format!(
+                "To keep only the last {period} again, choose Resume in the console's Settings, or run `overlay table \
+                 retain {table} {period}`."
+            );
             // The console finds the table by this subject.
             findings.insert((ProblemKind::Clock, format!("retention of {table}")), (message, remedy));
         }

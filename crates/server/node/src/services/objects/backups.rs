@@ -91,7 +91,7 @@ impl Backups {
             return problems.clear(ProblemKind::Backup, "");
         };
         let job = self.current(job);
-        let is_disk_failing = problems.current().iter().any(|problem| problem.kind == ProblemKind::Storage);
+        let is_disk_failing = problems.has(ProblemKind::Storage);
         let mut state = self.0.lock();
         if is_disk_failing && !state.was_disk_failing && state.rescued_at.is_none_or(|at| now - at >= RESCUE_PAUSE) {
             state.is_requested = true;

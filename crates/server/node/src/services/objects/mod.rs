@@ -26,7 +26,7 @@ use overlay_transport::cluster_key::ClusterKey;
 use overlay_transport::connector::SharedConnector;
 use overlay_transport::credential::Credential;
 use overlay_transport::devices::{DeviceReply, DeviceRequest};
-use overlay_transport::objects::{ObjectRequest, ObjectService, Objects};
+use overlay_transport::objects::{AlertStatus, ObjectRequest, ObjectService, Objects};
 use overlay_transport::people::{PeopleReply, PeopleRequest};
 use overlay_transport::principal::Principal;
 
@@ -92,6 +92,12 @@ impl ObjectService for ObjectManager {
                 ObjectRequest::List => stale = node.membership.confirm_current(CONFIRMATION_TIMEOUT).await.err(),
                 ObjectRequest::ListJobs => {}
                 ObjectRequest::BackUpNow => self.jobs.back_up_now(caller)?,
+                ObjectRequest::Hold(added) => {
+                    fence.around(Box::pin(notifications::hold(&self.writer, Some(added), change, caller))).await?
+                }
+                ObjectRequest::TakeOver => {
+                    fence.around(Box::pin(notifications::hold(&self.writer, None, change, caller))).await?
+                }
                 ObjectRequest::People(request) => people = Box::pin(self.people.manage(node, request, caller)).await?,
                 ObjectRequest::AddJob(spec) => fence.around(Box::pin(self.jobs.add(spec, change, caller))).await?,
                 ObjectRequest::RemoveJob { name } => {
@@ -112,8 +118,9 @@ impl ObjectService for ObjectManager {
                 ObjectRequest::TestAlert { name } => test = Some(Box::pin(self.air.test_alert(&name, caller)).await?),
                 ObjectRequest::Notifications(request) => {
                     require(caller, AccessRole::Admin, "manage the notifications")?;
-                    let managing =
-                        notifications::manage(&self.writer, &self.air.alerts.notifier, request, change, caller);
+                    let notifier = &self.air.alerts.notifier;
+                    let problems = self.jobs.queries.metrics().problems;
+                    let managing = notifications::manage(&self.writer, notifier, problems, request, change, caller);
                     notifications = Some(fence.around(Box::pin(managing)).await?)
                 }
                 ObjectRequest::Publish(page) => {
@@ -134,19 +141,19 @@ impl ObjectService for ObjectManager {
             }
             let catalog = node.membership.catalog().current();
             let alerts = catalog.objects().into_iter().map(|alert| self.air.alerts.status(alert, stale.as_ref()));
+            let alerts: Vec<AlertStatus> = alerts.collect();
+            if let Some(status) = &mut notifications {
+                for AlertStatus { rule, delivery_error, .. } in &alerts {
+                    let errors = delivery_error.iter().map(|error| format!("the audience of {}: {error}", rule.name));
+                    status.errors.extend(errors);
+                }
+            }
             let pages: Vec<Publication> = catalog.objects();
             let publications =
                 pages.into_iter().map(|page| Publication { salt: String::new(), ..page.following(&catalog) });
             let jobs = catalog.objects().into_iter().map(|job| self.jobs.status(job)).collect();
-            let objects = Objects {
-                alerts: alerts.collect(),
-                jobs,
-                publications: publications.collect(),
-                devices,
-                notifications,
-                people,
-                test,
-            };
+            let objects =
+                Objects { alerts, jobs, publications: publications.collect(), devices, notifications, people, test };
             Ok(objects.restricted_for(caller))
         })
     }

@@ -1,13 +1,17 @@
-//! Shows, changes and tests the notification settings, for the command line and the console.
+//! Shows, changes and tests the notification settings, and holds back the messages of a restored copy.
 
 use overlay_cluster::alerts::Alert;
+use overlay_cluster::held::Held;
 use overlay_cluster::notifications::NotificationSettings;
 use overlay_cluster::tables::{ChangeId, TableCatalog};
+use overlay_cluster::tokens::AccessRole;
 use overlay_core::api::failure::Failure;
+use overlay_core::api::problem::Problem;
 use overlay_core::api::reason::Reason;
 use overlay_transport::objects::{NotificationRequest, NotificationStatus};
 use overlay_transport::principal::Principal;
 
+use super::checks::require;
 use crate::notify::channels::{MAILTO, check_settings, masked};
 use crate::notify::notifier::Notifier;
 use crate::write::entry::objects::update_object;
@@ -20,6 +24,7 @@ const SETTINGS_BYTES_MAX: usize = 8 << 10;
 pub(super) async fn manage(
     writer: &TableWriter,
     notifier: &Notifier,
+    problems: Vec<Problem>,
     request: NotificationRequest,
     id: ChangeId,
     caller: &Principal,
@@ -33,7 +38,6 @@ pub(super) async fn manage(
         update.await?;
     }
     let channels = notifier.configure(&writer.current_catalog());
-    let problems = writer.node.problems().current();
     let mut tests = Vec::new();
     if request == NotificationRequest::Test {
         tests = notifier.test(&channels, problems.clone()).await;
@@ -47,6 +51,20 @@ pub(super) async fn manage(
     settings.heartbeat = settings.heartbeat.as_deref().map(masked);
     settings.password = settings.password.map(|_| "(hidden)".to_owned());
     Ok(NotificationStatus { settings, problems, errors: notifier.errors(), tests })
+}
+
+/// Holds further destinations, or releases all if `added` is `None`.
+pub(super) async fn hold(
+    writer: &TableWriter,
+    added: Option<Held>,
+    id: ChangeId,
+    caller: &Principal,
+) -> Result<(), Failure> {
+    require(caller, AccessRole::Admin, "hold back or release what was restored")?;
+    let update = update_object(writer, Held::NAME, id, caller, |held: Option<Held>, _| {
+        Ok(added.as_ref().map(|added| Held { digests: &added.digests | &held.unwrap_or_default().digests }))
+    });
+    update.await
 }
 
 fn check(settings: &NotificationSettings, catalog: &TableCatalog) -> Result<(), String> {

@@ -22,6 +22,7 @@
 //! - `returned_rows` merges the rows of a copy that was unreachable when its log was closed.
 //! - `commits` makes the changes of the catalog, and `deferral` sets aside the updates that it cannot flush.
 //! - `gaps` shows missing logs to queries, and `damage` repairs and reports damaged files.
+//! - `refusals` reports the tables that keep refusing rows.
 //!
 //! Invariant: every key of a table is in one partition or in one run of its tail, so queries never merge rows.
 
@@ -35,6 +36,7 @@ pub(crate) mod lookup;
 mod patches;
 mod points;
 mod precision;
+mod refusals;
 mod returned_rows;
 pub(crate) mod screening;
 mod table_task;
@@ -72,6 +74,7 @@ use tokio::time::Instant;
 
 use self::lookup::PartitionLoader;
 use self::precision::RecentPoints;
+use self::refusals::Attempts;
 use self::table_task::TableTask;
 pub use self::tail::TailMetrics;
 use self::tail::Tails;
@@ -99,6 +102,7 @@ pub struct LiveTables {
     /// Wakes the tasks of idle tables after a change of the catalog, the Leader, or the nodes that can take a log.
     cluster_changed: ChangeSignal,
     recent_points: RecentPoints,
+    attempts: Attempts,
 }
 
 /// The state of this node when it received a request. It reveals a pause or a change that has happened since.
@@ -120,6 +124,7 @@ impl LiveTables {
             loader,
             cluster_changed: ChangeSignal::default(),
             recent_points: RecentPoints::default(),
+            attempts: Attempts::default(),
         }
     }
 
@@ -211,6 +216,11 @@ impl LiveTables {
         self.recent_points.in_microseconds(table, schema, points)
     }
 
+    /// Updates the problems of the tables that keep refusing rows.
+    pub(crate) fn report_refusals(&self) {
+        self.attempts.report(self.writer.node.problems(), Instant::now());
+    }
+
     /// Returns the size and the age of the rows that this node has yet to flush.
     pub fn metrics(&self) -> TailMetrics {
         self.tails.metrics()
@@ -257,11 +267,18 @@ impl LiveTables {
     }
 
     async fn write_once(&self, write: RowWrite, attempt: Attempt, is_leader: bool) -> Result<RowOutcome, Failure> {
-        if is_leader {
-            return self.writer.queues.write(write, attempt).await;
+        let table = write.table.clone();
+        self.attempts.begin(&table, Instant::now());
+        let outcome = if is_leader {
+            self.writer.queues.write(write, attempt).await
+        } else {
+            // This future is large, and every request would otherwise copy it several times.
+            Box::pin(self.forward(write, attempt)).await
+        };
+        if outcome.as_ref().err().is_none_or(is_senders_fault) {
+            self.attempts.end(&table);
         }
-        // This future is large, and every request would otherwise copy it several times.
-        Box::pin(self.forward(write, attempt)).await
+        outcome
     }
 
     /// Catches up after a pause, and returns whether no other node has replaced this one as the Leader since `since`.
@@ -424,6 +441,11 @@ fn check_last_change(writer: &TableWriter, write: &RowWrite) -> Result<(), Failu
     let message =
         format!("table {:?} changed while the node that received the write was paused; repeat it", write.table);
     Err(writer.node.fail(Reason::NotSynchronized, message))
+}
+
+/// Returns whether a write has failed because of its rows or its token.
+fn is_senders_fault(failure: &Failure) -> bool {
+    matches!(failure.kind, FailureKind::InvalidArgument | FailureKind::Unauthenticated | FailureKind::PermissionDenied)
 }
 
 /// Returns whether another attempt may succeed without the help of an operator.

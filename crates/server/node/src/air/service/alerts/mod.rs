@@ -4,6 +4,7 @@
 
 mod delivery;
 mod evaluation;
+pub(crate) mod watch;
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -18,7 +19,6 @@ use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::moment::Moment;
 use overlay_runtime::periodic;
-use overlay_runtime::problems::ProblemKind;
 use overlay_transport::objects::{AlertState, AlertStatus, InstanceStatus, TestDelivery};
 use overlay_transport::principal::Principal;
 use overlay_transport::services::ClientService;
@@ -57,7 +57,8 @@ struct Running {
     rule: AlertRule,
     last: Mutex<Option<LastEvaluation>>,
     sightings: Mutex<Sightings>,
-    delivery_error: Mutex<Option<String>>,
+    /// The reason why the last delivery failed, by recipient.
+    delivery_errors: Mutex<BTreeMap<String, String>>,
     has_changed: Notify,
     /// The state of the alert while it cannot be committed, and the time at which that began. Its notifications are sent
     /// nevertheless.
@@ -106,14 +107,13 @@ impl Alerts {
                 }
                 is_wanted && !task.is_finished()
             });
-            self.writer.node.problems().retain(ProblemKind::Delivery, |name| running.contains_key(name));
             for Alert { rule, .. } in alerts {
                 running.entry(rule.name.clone()).or_insert_with(|| {
                     let running = Arc::new(Running {
                         sightings: Mutex::default(),
                         rule,
                         last: Mutex::default(),
-                        delivery_error: Mutex::default(),
+                        delivery_errors: Mutex::default(),
                         has_changed: Notify::new(),
                         unstored: Mutex::default(),
                         update_lock: tokio::sync::Mutex::default(),
@@ -167,7 +167,7 @@ impl Alerts {
             instances,
             undelivered: outbox.len(),
             dropped,
-            delivery_error: running.and_then(|running| running.delivery_error.lock().clone()),
+            delivery_error: running.and_then(|running| self.delivery_error(&running)),
         }
     }
 
