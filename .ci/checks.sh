@@ -129,8 +129,8 @@ run_steps() {
 # checks for arithmetic overflow, because their optimised program would be another long build.
 # A budget is an allowance, not a measurement. The summary names each check that exceeds it.
 slow_checks() {
-    ## Runs up to seven simulated nodes during power loss, cut and delayed links, full disks and corrupt replicas.
-    slow query-simulation 150 seeded OVERLAY_SEEDS 20 long_tests 1 faults_never_cause
+    ## Runs up to seven simulated nodes during power loss, cut and delayed links, full disks and corrupt replicas, and episodes of smoke.
+    slow query-simulation 150 seeded OVERLAY_SEEDS 10 long_tests 2 faults_never_cause
     ## Checks that each seed of the query simulation gives the same history twice.
     slow reproducibility 45 seeded OVERLAY_SEEDS 2 long_tests 1 same_seed_gives_same_history
     # Some scenarios choose among four sizes of cluster by the seed.

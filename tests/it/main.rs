@@ -14,6 +14,7 @@ mod membership;
 mod processes;
 mod queries;
 mod real_data;
+mod smoke;
 mod sql;
 mod sql_fuzz;
 mod support;
