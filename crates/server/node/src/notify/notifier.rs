@@ -58,6 +58,8 @@ struct State {
     by_destination: BTreeMap<String, Reports>,
     /// Whether the destinations are those of the alerts, because the settings have none.
     uses_alerts: bool,
+    /// Those of them that a caretaker has set.
+    public_only: BTreeSet<String>,
     /// The time of the last inspection, and the problems of the cluster then. Only the Leader has any.
     inspection: Option<(Instant, Vec<Problem>)>,
     /// The time since which each problem has lasted.
@@ -73,6 +75,7 @@ impl Notifier {
             channels: Arc::new(Channels::new(NotificationSettings::default())),
             by_destination: BTreeMap::new(),
             uses_alerts: true,
+            public_only: BTreeSet::new(),
             inspection: None,
             first_seen: BTreeMap::new(),
             // A node that keeps crashing must not look alive.
@@ -93,9 +96,13 @@ impl Notifier {
                 destinations.extend(each_recipient(&destination));
             }
         }
+        let mut public_only = BTreeSet::new();
         if uses_alerts {
             for Alert { rule, .. } in catalog.objects() {
                 let destination = rule.webhook.filter(|destination| !held.contains(&rule.name, destination));
+                if rule.is_public_only {
+                    public_only.extend(destination.clone());
+                }
                 destinations.extend(destination.iter().flat_map(|destination| each_recipient(destination)));
             }
         }
@@ -110,6 +117,7 @@ impl Notifier {
         }
         let mut state = self.state.lock();
         state.uses_alerts = uses_alerts;
+        state.public_only = public_only;
         state.by_destination.retain(|destination, _| destinations.contains(destination));
         for destination in destinations {
             state.by_destination.entry(destination).or_default();
@@ -265,7 +273,8 @@ impl Notifier {
 
     async fn deliver(&self, destination: String, due: Vec<Report>) {
         let channels = Arc::clone(&self.state.lock().channels);
-        let outcome = channels.send(&destination, &self.message(&due, false)).await;
+        let is_public_only = self.state.lock().public_only.contains(&destination);
+        let outcome = channels.send(&destination, &Message { is_public_only, ..self.message(&due, false) }).await;
         let mut state = self.state.lock();
         let Some(reports) = state.by_destination.get_mut(&destination) else { return };
         match outcome {
