@@ -116,6 +116,10 @@ impl Object for Alert {
         let Some(mut alert) = later else { return earlier };
         if let Some(mut earlier) = earlier.filter(|earlier| earlier.rule.webhook == alert.rule.webhook) {
             earlier.outbox.retain(|notification| !alert.outbox.contains(notification));
+            if !earlier.outbox.is_empty() {
+                // Otherwise those that precede a delivered one would count as delivered.
+                alert.delivered.clear();
+            }
             alert.outbox.extend(earlier.outbox);
             alert.outbox.make_contiguous().sort_by_key(|notification| notification.at);
             alert.trim_outbox();

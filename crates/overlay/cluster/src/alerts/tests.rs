@@ -351,3 +351,14 @@ fn polluted_air_fires_again_after_a_restart_only_if_it_began_over_a_day_ago() {
         assert_eq!(leader.deliver(), vec!["+a =1"; messages]);
     }
 }
+
+#[test]
+fn merge_keeps_the_undelivered_messages_of_both_sides() {
+    let [mut earlier, mut later] = [SILENT; 2].map(|template| Leader::new(template, 60));
+    earlier.evaluate(&rows(["a"]), 1);
+    later.evaluate(&rows(["b"]), 2);
+    let id = later.alert.outbox[0].id();
+    later.alert.record_delivery("ana", &id);
+    let merged = Alert::merge(Some(earlier.alert), Some(later.alert)).unwrap();
+    assert_eq!(Vec::from_iter(merged.pending("ana").map(|notification| notification.at)), [1, 2]);
+}

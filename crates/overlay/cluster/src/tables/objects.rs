@@ -23,7 +23,7 @@ use super::successor::Author;
 use super::version::TableVersion;
 use crate::publications::Publication;
 
-/// A kind of object in the catalog.
+/// A kind of object in the catalog. One that overrides a method must be listed in `node::air::write::splits`.
 pub trait Object: Serialize + DeserializeOwned + PartialEq {
     /// Precedes the name of the object in the name of its entry.
     const PREFIX: &'static str;
@@ -39,6 +39,11 @@ pub trait Object: Serialize + DeserializeOwned + PartialEq {
     fn merge(earlier: Option<Self>, later: Option<Self>) -> Option<Self> {
         later.or(earlier)
     }
+}
+
+/// An object of any kind that has no rules of its own.
+impl Object for serde_json::Value {
+    const PREFIX: &'static str = "";
 }
 
 impl Object for Network {

@@ -1,9 +1,7 @@
 //! Plans the end of a conflict, with the rules for each kind of object and for the statuses of sites.
 
 use overlay_cluster::alerts::Alert;
-use overlay_cluster::devices::{StoredMapping, Subscription};
 use overlay_cluster::jobs::Job;
-use overlay_cluster::notifications::NotificationSettings;
 use overlay_cluster::publications::Publication;
 use overlay_cluster::tables::names::is_object_name;
 use overlay_cluster::tables::{TableCatalog, TableError};
@@ -28,11 +26,9 @@ pub async fn plan<'a>(transaction: &Transaction<'a>, keep: Option<&str>, is_forc
             TableCatalog::resolve_object::<Alert>,
             TableCatalog::resolve_object::<Job>,
             TableCatalog::resolve_object::<Network>,
-            TableCatalog::resolve_object::<NotificationSettings>,
             TableCatalog::resolve_object::<Publication>,
             TableCatalog::resolve_object::<StoredInstruments>,
-            TableCatalog::resolve_object::<StoredMapping>,
-            TableCatalog::resolve_object::<Subscription>,
+            TableCatalog::resolve_object::<serde_json::Value>,
         ];
         return Ok(Plan::new(move |catalog, author| {
             let proposal = kinds.iter().find_map(|resolve| resolve(catalog, name, author));
