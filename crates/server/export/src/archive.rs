@@ -32,7 +32,7 @@ use crate::snapshot::{Omission, Snapshot};
 use crate::store::{access_error, check_mounted, is_s3, is_same_disk, open_store, put, store_error};
 
 /// The version of the snapshots that this build writes; see `docs/reference/disk_formats.md#changing-a-format`.
-const FORMAT: u32 = 2;
+const FORMAT: u32 = 3;
 /// With [`LOCK_PAUSE`], a backup waits a minute for another.
 const LOCK_ATTEMPTS_MAX: u32 = 600;
 const LOCK_PAUSE: Duration = Duration::from_millis(100);
