@@ -28,6 +28,8 @@ pub(super) fn headline(rule: &AlertRule, notification: &Notification, may_reassu
             let ended = Vec::from_iter(instances.iter().filter(|it| it.is_row() && it.ended_at.is_some()));
             if *firing == 0 && !ended.is_empty() {
                 let is_measured = !overview.is_stale && ended.iter().all(|instance| instance.row.has_fresh_index());
+                // The air elsewhere in the town may be hazardous.
+                let subject = if rule.sites.is_empty() { subject } else { format!("{name}: the air at its sites") };
                 return format!("{subject} {}", if is_measured { "has improved" } else { "may still be polluted" });
             }
             "high value"

@@ -111,18 +111,24 @@ impl Object for Alert {
         self.rule == other.rule
     }
 
-    /// Also keeps the messages that the other side could not deliver, because their episode may be over by now.
+    /// Also keeps the warnings that the other side could not deliver, because their episode may be over by now.
     fn merge(earlier: Option<Alert>, later: Option<Alert>) -> Option<Alert> {
         let Some(mut alert) = later else { return earlier };
-        if let Some(mut earlier) = earlier.filter(|earlier| earlier.rule.webhook == alert.rule.webhook) {
-            earlier.outbox.retain(|notification| !alert.outbox.contains(notification));
-            if !earlier.outbox.is_empty() {
-                // Otherwise those that precede a delivered one would count as delivered.
-                alert.delivered.clear();
-            }
+        let Some(mut earlier) = earlier.filter(|earlier| earlier.rule.webhook == alert.rule.webhook) else {
+            return Some(alert);
+        };
+        if earlier.instances.iter().any(Instance::is_row) {
+            // This side may have missed the smoke.
+            alert.outbox.retain(|notification| notification.firing > 0);
+        }
+        earlier.outbox.retain(|notification| notification.firing > 0 && !alert.outbox.contains(notification));
+        if !earlier.outbox.is_empty() {
             alert.outbox.extend(earlier.outbox);
             alert.outbox.make_contiguous().sort_by_key(|notification| notification.at);
             alert.trim_outbox();
+            // Those that precede a delivered one would count as delivered, and the last one must describe the present.
+            alert.delivered.clear();
+            alert.muted_since.get_or_insert(u64::MAX);
         }
         Some(alert)
     }

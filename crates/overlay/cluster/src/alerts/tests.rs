@@ -362,3 +362,15 @@ fn merge_keeps_the_undelivered_messages_of_both_sides() {
     let merged = Alert::merge(Some(earlier.alert), Some(later.alert)).unwrap();
     assert_eq!(Vec::from_iter(merged.pending("ana").map(|notification| notification.at)), [1, 2]);
 }
+
+#[test]
+fn merge_sends_no_end_while_the_other_side_fires() {
+    let [mut earlier, mut later] = [SILENT; 2].map(|template| Leader::new(template, 60));
+    earlier.evaluate(&rows(["a"]), 1);
+    later.evaluate(&rows(["b"]), 2);
+    later.deliver();
+    later.evaluate(&Evaluation::default(), 3);
+    let mut merged = Leader::of(Alert::merge(Some(earlier.alert), Some(later.alert)).unwrap());
+    merged.evaluate(&rows(["a", "c"]), 4);
+    assert_eq!(merged.deliver(), ["+a =1", "+a +c =2"]);
+}

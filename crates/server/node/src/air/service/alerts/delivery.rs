@@ -22,8 +22,13 @@ impl Alerts {
     /// Sends the notifications to all recipients, once the destination is not held.
     pub(super) async fn deliver(&self, running: &Running) {
         let Some(destination) = &running.rule.webhook else { return };
-        while self.is_held(&running.rule) {
-            sleep(RETRY_PAUSE_MIN).await;
+        if self.is_held(&running.rule) {
+            while self.is_held(&running.rule) {
+                sleep(RETRY_PAUSE_MIN).await;
+            }
+            // The original has sent the others, and the newest describes all that fires. A failure only sends more.
+            let _ =
+                self.update(running, |alert| drop(alert.outbox.drain(..alert.outbox.len().saturating_sub(1)))).await;
         }
         let recipients = each_recipient(destination);
         let changes = watch::Sender::new(());
