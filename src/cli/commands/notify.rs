@@ -44,7 +44,7 @@ pub struct SetArgs {
     /// Post problems to this address
     #[arg(long, value_name = "URL")]
     webhook: Option<String>,
-    /// Request this address every minute while smoke could be announced, so that an outside service notices when not
+    /// Request this address every minute while readings are stored and alerts work, so that an outside service notices when not
     #[arg(long, value_name = "URL")]
     heartbeat: Option<String>,
     /// The mail server, which alerts use too [default port: 587]

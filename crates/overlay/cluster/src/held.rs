@@ -8,6 +8,9 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
+use crate::alerts::Alert;
+use crate::devices::Subscription;
+use crate::notifications::NotificationSettings;
 use crate::tables::TableCatalog;
 use crate::tables::names::HELD_PREFIX;
 use crate::tables::objects::Object;
@@ -44,6 +47,16 @@ impl Held {
     /// Returns whether a destination of the object `name` is held.
     pub fn contains(&self, name: &str, destination: &str) -> bool {
         self.digests.contains(&digest(name, destination))
+    }
+
+    /// Returns whether an object of `catalog` still has a held destination.
+    pub fn holds_any(&self, catalog: &TableCatalog) -> bool {
+        let settings = NotificationSettings::of(catalog);
+        let mut destinations = settings.destinations().into_iter().chain(settings.heartbeat.clone());
+        let is_held = |Alert { rule, .. }: &Alert| rule.webhook.iter().any(|url| self.contains(&rule.name, url));
+        destinations.any(|destination| self.contains(NotificationSettings::NAME, &destination))
+            || catalog.objects().iter().any(is_held)
+            || catalog.objects().iter().any(|it: &Subscription| self.contains(&it.name, &it.url))
     }
 
     pub fn is_empty(&self) -> bool {

@@ -41,6 +41,8 @@ pub enum ProblemKind {
     Restored,
     /// A table keeps refusing the readings that this node receives.
     Write,
+    /// A subscription that an administrator has added is not connected to its broker.
+    Broker,
     /// Stored rows are damaged or lost.
     Damage,
     /// A certificate cannot be renewed or used.
@@ -86,6 +88,7 @@ impl ProblemKind {
         Self::Missing,
         Self::Restored,
         Self::Write,
+        Self::Broker,
         Self::Damage,
         Self::Certificate,
         Self::Clock,
@@ -121,7 +124,7 @@ impl ProblemKind {
     pub fn stops_heartbeat(self) -> bool {
         // The readings of the sensors that write to a lost member arrive nowhere, or only on its side of a split.
         !self.health().passes()
-            || matches!(self, Self::Restored | Self::Write | Self::Member | Self::Alert | Self::Delivery)
+            || matches!(self, Self::Restored | Self::Write | Self::Broker | Self::Member | Self::Alert | Self::Delivery)
     }
 }
 

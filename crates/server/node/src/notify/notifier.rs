@@ -321,7 +321,8 @@ impl Notifier {
 
 /// Raises or clears the problem of a restored copy.
 fn report_restored(catalog: &TableCatalog, problems: &Problems) {
-    if Held::of(catalog).is_empty() {
+    let held = Held::of(catalog);
+    if held.is_empty() || !held.holds_any(catalog) {
         return problems.clear(ProblemKind::Restored, "");
     }
     let message = "This is a restored copy. The heartbeat, and the restored alerts, notifications and subscriptions to \

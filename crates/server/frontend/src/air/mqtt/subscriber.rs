@@ -3,6 +3,7 @@
 //! No message quotes the broker's URL, because it contains the password.
 
 use std::convert::Infallible;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use overlay_cluster::devices::Subscription;
@@ -36,7 +37,7 @@ const RETRY_PAUSE_MIN: Duration = Duration::from_millis(500);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(5);
 
 /// Writes the messages of a subscription, and connects again after every failure, which it records.
-pub async fn subscribe(intake: &Intake, subscription: &Subscription) -> Infallible {
+pub async fn subscribe(intake: &Intake, subscription: &Subscription, is_connected: &AtomicBool) -> Infallible {
     let sender = Sender { token: Some(subscription.token_name.clone()), address: None };
     let mut source = Source { intake: intake.clone(), caller: Principal::Anonymous, sender };
     let mut pause = RETRY_PAUSE_MIN;
@@ -45,7 +46,8 @@ pub async fn subscribe(intake: &Intake, subscription: &Subscription) -> Infallib
         // The first pause gives a new device the time to get its token.
         sleep(pause).await;
         let started = Instant::now();
-        let Err(mut failure) = receive(&mut source, subscription, &mut backlog).await;
+        let Err(mut failure) = receive(&mut source, subscription, &mut backlog, is_connected).await;
+        is_connected.store(false, Ordering::Relaxed);
         failure.message.insert_str(0, "the subscription failed: ");
         source.refuse(failure, String::new());
         pause = if started.elapsed() > RETRY_PAUSE_MAX { RETRY_PAUSE_MIN } else { RETRY_PAUSE_MAX.min(2 * pause) };
@@ -69,6 +71,7 @@ async fn receive(
     source: &mut Source,
     subscription: &Subscription,
     backlog: &mut Backlog,
+    is_connected: &AtomicBool,
 ) -> Result<Infallible, Failure> {
     let tokens = tokens_of(&source.intake, subscription);
     let now_s = source.now().as_secs();
@@ -77,6 +80,7 @@ async fn receive(
     };
     source.caller = Principal::Token(token.clone());
     let (mut link, is_resumed) = connect(subscription, connect_request(subscription, &tokens[0])).await?;
+    is_connected.store(true, Ordering::Relaxed);
     backlog.connect(is_resumed, Instant::now());
     // Even a resumed session may lack the filter, if its first connection ended early.
     link.queue(&Packet::Subscribe(Subscribe { pkid: 1, ..Subscribe::new(&subscription.topic, QoS::AtLeastOnce) }));

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use overlay_cluster::devices::Subscription;
@@ -10,10 +11,14 @@ use overlay_cluster::held::Held;
 use overlay_frontend::air::mqtt::{Intake, subscriber};
 use overlay_membership::Membership;
 use overlay_runtime::periodic;
+use overlay_runtime::problems::ProblemKind;
 use tokio::task::{AbortHandle, JoinSet};
+use tokio::time::Instant;
 
 /// The interval at which a node looks for changed subscriptions, and checks whether it leads.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// The time without a connection that makes a problem. It is longer than the restart of a broker.
+const DISCONNECTED_MAX: Duration = Duration::from_secs(60);
 
 /// Runs a task for each subscription whenever this node leads, until it stops.
 pub async fn run(membership: Arc<Membership>, intake: Intake) -> Infallible {
@@ -51,16 +56,28 @@ fn may_subscribe(membership: &Membership) -> bool {
 async fn run_one(membership: Arc<Membership>, intake: Intake, subscription: Subscription) {
     let exists =
         || membership.catalog().current().object::<Subscription>(&subscription.name).as_ref() == Some(&subscription);
+    let problems = membership.state_dir().disk().problems();
+    let name = &subscription.token_name;
+    let is_connected = AtomicBool::new(false);
     let until_unwanted = async {
+        let mut connected_at = Instant::now();
         while may_subscribe(&membership) && exists() {
+            if is_connected.load(Ordering::Relaxed) {
+                connected_at = Instant::now();
+                problems.clear(ProblemKind::Broker, name);
+            } else if connected_at.elapsed() >= DISCONNECTED_MAX && !subscription.is_public_only {
+                let message = format!("The device {name} is not connected to its broker. Alerts may miss smoke.");
+                problems.raise(ProblemKind::Broker, name, message, "See the error in `overlay device list`.");
+            }
             tokio::time::sleep(CHECK_INTERVAL).await;
         }
     };
     tokio::select! {
         biased;
         () = until_unwanted => {}
-        never = subscriber::subscribe(&intake, &subscription) => match never {},
+        never = subscriber::subscribe(&intake, &subscription, &is_connected) => match never {},
     }
+    problems.clear(ProblemKind::Broker, name);
     if !exists()
         && let Err(error) = subscriber::end_session(&intake, &subscription).await
     {

@@ -446,6 +446,7 @@ fn check_last_change(writer: &TableWriter, write: &RowWrite) -> Result<(), Failu
 /// Returns whether a write has failed because of its rows or its token.
 fn is_senders_fault(failure: &Failure) -> bool {
     matches!(failure.kind, FailureKind::InvalidArgument | FailureKind::Unauthenticated | FailureKind::PermissionDenied)
+        || failure.reason == Some(Reason::CatalogLimit)
 }
 
 /// Returns whether another attempt may succeed without the help of an operator.

@@ -11,8 +11,10 @@ use tokio::time::Instant;
 
 /// The time between two attempts without a success that makes a problem. A failover is shorter.
 const SPAN_MIN: Duration = Duration::from_secs(10);
-/// The time after which the last attempt is forgotten, because the sensors may have moved to another node or table.
-const MEMORY: Duration = Duration::from_secs(300);
+/// The least time for which a problem outlasts the last attempt. The sensors may have moved to another node or table.
+const DURATION_MIN: Duration = Duration::from_secs(300);
+/// The time after which the last attempt is forgotten. Few sensors report less often.
+const MEMORY: Duration = Duration::from_secs(3600);
 
 /// The first and the last attempt to write each table since its last success.
 #[derive(Default)]
@@ -38,7 +40,12 @@ impl Attempts {
     pub(super) fn report(&self, problems: &Problems, now: Instant) {
         let mut by_table = self.0.lock();
         by_table.retain(|_, (_, last)| now - *last < MEMORY);
-        let is_refusing = |table: &str| by_table.get(table).is_some_and(|(first, last)| *last - *first >= SPAN_MIN);
+        let is_refusing = |table: &str| {
+            let Some((first, last)) = by_table.get(table) else { return false };
+            let span = *last - *first;
+            // It lasts until the next attempt of a slow sensor.
+            span >= SPAN_MIN && now - *last < DURATION_MIN.max(2 * span)
+        };
         problems.retain(ProblemKind::Write, is_refusing);
         for table in by_table.keys().filter(|table| is_refusing(table)) {
             let message = format!("New readings of {table} are not stored. Alerts may miss smoke.");
@@ -66,7 +73,13 @@ mod tests {
         assert_eq!(count_at(start + SPAN_MIN), 0);
         begin_all(start + SPAN_MIN);
         attempts.end("0");
-        assert_eq!(count_at(start + MEMORY), PROBLEMS_PER_KIND_MAX - 1);
-        assert_eq!(count_at(start + SPAN_MIN + MEMORY), 0);
+        assert_eq!(count_at(start + DURATION_MIN), PROBLEMS_PER_KIND_MAX - 1);
+        assert_eq!(count_at(start + SPAN_MIN + DURATION_MIN), 0);
+
+        let quarter = MEMORY / 4;
+        attempts.begin("1", start + quarter);
+        assert_eq!(count_at(start + 2 * quarter), 1, "a slow sensor is due only now");
+        assert_eq!(count_at(start + quarter + MEMORY), 0);
+        assert!(attempts.0.lock().is_empty());
     }
 }

@@ -230,7 +230,9 @@ impl Alerts {
         let Running { rule, last, sightings, has_changed, .. } = running;
         let upgraded = upgrade(rule);
         let mut known = None;
-        let mut ticks = periodic(Duration::from_secs(rule.interval_s.into()));
+        let interval = Duration::from_secs(rule.interval_s.into());
+        let mut ticks = periodic(interval);
+        let mut retry_pause = SECOND_ATTEMPT_PAUSE;
         loop {
             ticks.tick().await;
             let firing = self.stored(rule).map(|alert| self.current_instances(&alert)).unwrap_or_default();
@@ -259,6 +261,11 @@ impl Alerts {
             }
             let not_stored = stored.err().map(|failure| format!("cannot store the alert's state: {}", failure.message));
             let problem = evaluation.problem.or(not_stored.map(|message| (InstanceKind::Error, message)));
+            // A passing fault must not stop the heartbeat for a whole interval.
+            retry_pause = if problem.is_some() { interval.min(2 * retry_pause) } else { SECOND_ATTEMPT_PAUSE };
+            if problem.is_some() && retry_pause < interval {
+                ticks.reset_after(retry_pause);
+            }
             *last.lock() = Some(LastEvaluation { ended: Instant::now(), unix_ms, problem });
             has_changed.notify_one();
         }

@@ -48,7 +48,8 @@ impl AlertWatch {
             raised.push((kind, name.to_owned()));
         };
         for alert in stored {
-            if alert.rule.is_paused(node.membership.unix_ms()) {
+            // Such an alert announces nothing in any case.
+            if alert.rule.webhook.is_none() || alert.rule.is_paused(node.membership.unix_ms()) {
                 continue;
             }
             let alert = alerts.newest(alert);
