@@ -360,7 +360,9 @@ impl DeviceManager {
         let node = &self.writer.node;
         let mut named = token_requests::list(node).await?;
         named.retain(|token| token.name == name);
-        for token in named.iter().filter(|token| !token.is_revoked) {
+        // A revoked device may still have a subscription and a mapping.
+        let is_revoked = named.iter().all(|token| token.is_revoked);
+        for token in named.iter().filter(|token| is_revoked || !token.is_revoked) {
             self.check_own(token, caller)?;
         }
         let is_other = |token: &AccessToken| token.device.is_none() && !token.is_revoked;
