@@ -530,6 +530,9 @@ Unhealthy: ";
     fn a_message_on_stale_data_says_so_and_neither_names_sites_nor_reassures() {
         let mut all_clear = notification(vec![ended(smoky("Farm", 102, 36.0))]);
         assert!(message(&rule(SMOKE), &all_clear, Purpose::Change).starts_with("Air in our town has improved\n"));
+        let limited = AlertRule { sites: vec!["farm".to_owned()], ..rule(SMOKE) };
+        let text = message(&limited, &all_clear, Purpose::Change);
+        assert!(text.contains(": the air at its sites has improved\n") && !text.contains("town"), "{text}");
         all_clear.overview.is_stale = true;
         let text = message(&rule(SMOKE), &all_clear, Purpose::Change);
         assert!(text.starts_with("Air in our town may still be polluted\n"), "{text}");
