@@ -15,6 +15,7 @@ use serde_json::json;
 use super::live_cluster::{LiveCluster, START_S, post};
 use super::merges::merge_problems;
 use crate::support::client::{collect_result, sql};
+use overlay_core::{flags, site_edits};
 
 const ROWS: &str = "SELECT s, v FROM t";
 
@@ -438,9 +439,11 @@ fn logs_of_both_sides_merge_with_different_columns_and_values() {
     cluster.advance(15);
     cluster.write("a", &[("t,s=z v=0i", 0)]);
     assert_eq!(cluster.query("a", ROWS).unwrap(), "a|0 b|0 x|1 y|3 z|0");
-    let columns = "SELECT s, room, own, rh, kind, kind_2 FROM t WHERE s IN ('a', 'b', 'y')";
+    let columns = "SELECT s, room, own, rh, kind, \"kind::2\" FROM t WHERE s IN ('a', 'b', 'y')";
     let expected = "a|r|null|null|null|1 b|null|null|4.5|k|null y|null|5|null|null|null";
     assert_eq!(cluster.query("a", columns).unwrap(), expected);
+    cluster.write("b", &[("t,s=c kind=2i", 0), ("t,s=d kind=\"l\"", 0)]);
+    assert_eq!(cluster.query("a", "SELECT kind, \"kind::2\" FROM t WHERE v IS NULL").unwrap(), "l|null null|2");
 }
 
 #[test]
@@ -477,20 +480,51 @@ fn different_table_of_the_same_name_is_set_aside_and_readings_go_on() {
 }
 
 #[test]
-fn side_with_another_key_is_set_aside_with_its_log() {
+fn keys_of_sensors_are_united_unless_they_contradict_each_other() {
     let mut cluster = LiveCluster::start(&["a", "b"], 0);
     cluster.set_isolated("a", true);
     cluster.advance(15);
     for (host, key) in [("a", "r"), ("b", "s")] {
-        let statement = format!("CREATE TABLE t (time TIMESTAMPTZ, {key} TEXT, v BIGINT, PRIMARY KEY ({key}, time))");
-        cluster.call(host, async move |client| client.execute(sql(&statement)).await.map(drop).unwrap());
-        cluster.write(host, &[(&format!("t,{key}={host} v=1i"), 0)]);
+        for (table, columns) in [("t", "r TEXT, s TEXT".to_owned()), ("united", format!("{key} TEXT"))] {
+            let statement =
+                format!("CREATE TABLE {table} (time TIMESTAMPTZ, {columns}, v BIGINT, PRIMARY KEY ({key}, time))");
+            cluster.call(host, async move |client| client.execute(sql(&statement)).await.map(drop).unwrap());
+            cluster.write(host, &[(&format!("{table},{key}={host} v=1i"), 0)]);
+        }
     }
     cluster.set_isolated("a", false);
     cluster.advance(15);
     assert_eq!(cluster.query("a", ROWS).unwrap(), "b|1");
     assert_eq!(cluster.query("a", "SELECT r, v FROM t_conflict").unwrap(), "a|1");
-    cluster.write("a", &[("t,r=a v=2i", 1), ("t,s=b v=2i", 1)]);
+    cluster.write("a", &[("united,r=a v=2i", 1), ("united,s=b v=2i", 1)]);
+    assert_eq!(cluster.query("a", "SELECT r, s, v FROM united").unwrap(), "a|null|1 a|null|2 null|b|1 null|b|2");
+}
+
+#[test]
+fn overruled_removal_or_renaming_keeps_the_flags_and_the_private_sites() {
+    for removal in [TableEdit::Remove, TableEdit::Rename("new".into())] {
+        let mut cluster = LiveCluster::start(&["a", "b"], 0);
+        cluster.write("a", &[("t,s=x v=1i", 0)]);
+        cluster.call("a", async |client| {
+            client.edit_table("t_flags", &TableEdit::Create(flags::table()), ChangeId(901)).await.unwrap();
+            client.edit_table("t_site_edits", &TableEdit::Create(site_edits::table()), ChangeId(902)).await.unwrap();
+            client.execute(sql("INSERT INTO t_flags (site_id, reason) VALUES ('x', 'broken')")).await.unwrap();
+        });
+        cluster.set_isolated("a", true);
+        cluster.advance(15);
+        let is_renamed = removal != TableEdit::Remove;
+        edit(&mut cluster, "a", removal).unwrap();
+        cluster.write("b", &[("t,s=y v=2i", 0)]);
+        let statement = "INSERT INTO t_site_edits (site_id, site_status) VALUES ('x', 'private')";
+        cluster.call("b", async move |client| client.execute(sql(statement)).await.map(drop).unwrap());
+        cluster.set_isolated("a", false);
+        cluster.advance(15);
+        assert_eq!(cluster.query("a", ROWS).unwrap(), "x|1 y|2");
+        assert_eq!(cluster.query("a", "SELECT reason FROM t_flags").unwrap(), "broken");
+        if is_renamed {
+            assert_eq!(cluster.query("a", "SELECT site_id, site_status FROM new_site_edits").unwrap(), "x|private");
+        }
+    }
 }
 
 /// B stores a record, but A never learns of that. B then recovers it, and acknowledges its repetition without a change.

@@ -3,6 +3,7 @@
 use overlay_client::Client;
 use overlay_client::tables::new_change_id;
 use overlay_cluster::tables::history::format_time;
+use overlay_cluster::tables::names::is_object_name;
 use overlay_cluster::tables::{Change, Origin, TableEntry};
 use overlay_core::plural::plural;
 use overlay_output::footer::warn_if_stale;
@@ -56,7 +57,7 @@ pub async fn undo(client: &Client, name: &str, version: Option<u32>) -> Result<E
     client.edit_table(name, &TableEdit::Undo(version), id).await.map_err(to_cli_error(client))?;
     // The change is committed, so a failure to describe it is not an error.
     let changes = fetch(client, name).await.map(|entry| entry.history.changes).unwrap_or_default();
-    let Some(change) = changes.iter().find(|change| change.id == id) else {
+    let Some(change) = changes.iter().find(|change| change.id == id && !is_object_name(name)) else {
         println!("undid the change of {name}");
         return Ok(Exit::OK);
     };

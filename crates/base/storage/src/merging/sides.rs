@@ -25,11 +25,13 @@ pub struct MergedRows {
 }
 
 /// Returns the columns of `first`, followed by those that only `second` has. Types are widened. Of two columns that have
-/// one name and no common type, the second gets a number, as in `pm_2`. The declaration is that of `first`.
+/// one name and no common type, the second gets a number, as in `pm::2`. The declaration is that of `first`.
+///
+/// If both sides `take_readings`, any key column that one lacks becomes optional, so that the sensors of both can go on.
 ///
 /// # Errors
 /// Returns the reason if these are different tables.
-pub fn unite(first: &TableSchema, second: &TableSchema) -> Result<TableSchema, String> {
+pub fn unite(first: &TableSchema, second: &TableSchema, take_readings: bool) -> Result<TableSchema, String> {
     let merge = Merge::new(first, &with_distinct_names(second, first)?)?;
     if merge.sources[..first.columns.len()].iter().all(Option::is_none) && !first.includes(second) {
         return Err("they have no column in common".to_owned());
@@ -41,6 +43,7 @@ pub fn unite(first: &TableSchema, second: &TableSchema) -> Result<TableSchema, S
         let source = merge.sources[index];
         let is_key = merge.schema.series_key.contains(&index);
         let is_shared = source.is_some() && index < first.columns.len();
+        column.is_optional_key |= take_readings && is_key && !is_shared;
         let fits_key = if is_shared { is_key == merge.is_later_key(source) } else { !is_key || column.is_optional_key };
         has_same_key &= fits_key || is_extension || !first.has_unique_key;
         let Some(other) = source.map(|source| &second.columns[source]) else {
@@ -95,7 +98,7 @@ fn with_distinct_names(schema: &TableSchema, other: &TableSchema) -> Result<Tabl
             && !have_common_type(column, &other.columns[namesake])
         {
             number += 1;
-            column.name = format!("{name}_{number}");
+            column.name = format!("{name}::{number}");
         }
     }
     TableSchema::new(definition).map_err(|error| error.0)
@@ -179,7 +182,7 @@ mod tests {
     fn schema(text: &str) -> TableSchema {
         let mut definition = TableDefinition::default();
         for (index, column) in text.split(' ').enumerate() {
-            let (name, kind) = column.split_once(':').unwrap();
+            let (name, kind) = column.rsplit_once(':').unwrap();
             let data_type = match kind {
                 "key" | "int" | "required" => DataType::Int64,
                 "tag" => dictionary_type(),
@@ -206,12 +209,12 @@ mod tests {
         for (first, second, united) in [
             ("id:key a:int", "id:key b:text", "id:key a:int b:text"),
             ("id:key a:int b:int", "id:key b:double a:int", "id:key a:int b:double"),
-            ("id:key a:int", "id:key a:text", "id:key a:int a_2:text"),
+            ("id:key a:int", "id:key a:text", "id:key a:int a::2:text"),
             ("s:tag x:tag v:int", "v:int y:tag s:tag", "s:tag x:tag v:int y:tag"),
             ("id:key a:required", "id:key", "id:key a:int"),
             ("a:int b:int", "c:int a:int", "a:int b:int c:int"),
         ] {
-            assert_eq!(unite(&schema(first), &schema(second)), Ok(schema(united)), "{first}; {second}");
+            assert_eq!(unite(&schema(first), &schema(second), false), Ok(schema(united)), "{first}; {second}");
         }
     }
 
@@ -223,8 +226,8 @@ mod tests {
             ("id:key a:int", "id:int a:int"),
             ("a:int", "b:int"),
         ] {
-            assert!(unite(&schema(first), &schema(second)).is_err(), "{first}; {second}");
-            assert!(unite(&schema(second), &schema(first)).is_err(), "{second}; {first}");
+            assert!(unite(&schema(first), &schema(second), false).is_err(), "{first}; {second}");
+            assert!(unite(&schema(second), &schema(first), false).is_err(), "{second}; {first}");
         }
     }
 

@@ -7,14 +7,15 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use overlay_core::TableSchema;
 use overlay_core::row_counts::RowCounts;
+use overlay_core::supporting::MOVING_KINDS;
+use overlay_core::{TableSchema, site_edits};
 
 use super::catalog::{Proposal, TableCatalog};
 use super::entry::TableEntry;
-use super::history::{ChangeKind, History, TruncationReason};
-use super::names::is_object_name;
-use super::receipt::ChangeSummary;
+use super::history::{Change, ChangeKind, History, TruncationReason};
+use super::names::{NETWORK_PREFIX, PUBLICATION_PREFIX, is_object_name};
+use super::receipt::{ChangeSummary, Receipt};
 use super::successor::Author;
 use super::version::{TablePartition, TableVersion};
 
@@ -31,7 +32,7 @@ pub struct Content {
 /// The changes that a merge has decided against.
 #[derive(Debug, Clone)]
 pub struct Overruled {
-    /// See [`super::Change::overrules`].
+    /// See [`Change::overrules`].
     pub description: String,
     /// The table as it would be if they had won. A removal of the table is only described.
     pub content: Content,
@@ -115,16 +116,71 @@ impl TableCatalog {
             number += 1;
             new_name = format!("{name:.48}_conflict_{number}");
         }
-        let mut entry = catalog.tombstone(&new_name, author);
-        let mut version = content.into_version(catalog.next_version(&new_name), author);
+        let tags = BTreeSet::from([SET_ASIDE_TAG.to_owned()]);
+        let entry = TableEntry { tags, closed_logs: side.closed_logs.clone(), ..catalog.tombstone(&new_name, author) };
+        catalog.add_table(proposal, &new_name, entry, content, author);
+    }
+
+    /// Extends the `proposal` that overrules the `removal` or renaming of table `name` by the flags and calibrations that
+    /// went with it.
+    pub fn restore_supporting(&self, proposal: &mut Proposal, name: &str, removal: &TableEntry, author: &Author) {
+        let Some(receipt) = removal.receipts.last() else { return };
+        for kind in MOVING_KINDS {
+            let table = kind.table_name(name);
+            let Some(removed) = self.latest(&table).filter(|it| it.version.is_none() && it.has_receipt(receipt)) else {
+                continue;
+            };
+            let mut tables = self.existing_tables().into_iter();
+            let version = match tables.find(|(other, entry)| other.ends_with(kind.suffix) && entry.has_receipt(receipt))
+            {
+                Some((_, renamed)) => renamed.version.clone(),
+                None => removed.version_before(removed.history.changes.len().saturating_sub(1)),
+            };
+            if let Some(TableVersion { schema, partitions, .. }) = version {
+                let catalog = self.with_committed(proposal);
+                catalog.add_table(
+                    proposal,
+                    &table,
+                    catalog.tombstone(&table, author),
+                    Content { schema, partitions },
+                    author,
+                );
+            }
+        }
+    }
+
+    /// Returns the other tables that a change of `name` has also changed, which includes its earlier and later names.
+    pub fn tables_changed_with(&self, name: &str) -> Vec<&str> {
+        let receipts = Vec::from_iter(self.entries(name).iter().flat_map(|entry| &entry.receipts));
+        let mut tables = self.existing_tables();
+        tables.retain(|(other, entry)| *other != name && receipts.iter().any(|receipt| entry.has_receipt(receipt)));
+        tables.into_iter().map(|(other, _)| other).collect()
+    }
+
+    /// Extends `proposal`, which this catalog has, by a table whose `entry` is still a tombstone.
+    fn add_table(&self, proposal: &mut Proposal, name: &str, mut entry: TableEntry, content: Content, author: &Author) {
+        let mut version = content.into_version(self.next_version(name), author);
         for partition in &mut version.partitions {
             partition.stamp = Some(entry.stamp.clone());
         }
         entry.version = Some(version);
-        entry.tags = BTreeSet::from([SET_ASIDE_TAG.to_owned()]);
-        entry.closed_logs.clone_from(&side.closed_logs);
-        catalog.record(&new_name, &mut entry, ChangeKind::Create, RowCounts::default(), author);
-        proposal.0.extend(catalog.build_proposal([(&*new_name, entry)], author, ChangeSummary::default()).0);
+        self.record(name, &mut entry, ChangeKind::Create, RowCounts::default(), author);
+        proposal.0.extend(self.build_proposal([(name, entry)], author, ChangeSummary::default()).0);
+    }
+}
+
+impl Change {
+    /// Says how to bring back what this merge of `name` has overruled.
+    pub fn remedy(&self, name: &str) -> String {
+        let has_effect =
+            self.before.as_ref().is_some_and(|it| it.schema.is_some() || it.removed.len() + it.added.len() > 0);
+        // An undo would also drop what the stricter side has hidden.
+        let is_about_privacy = name.ends_with(site_edits::SUFFIX)
+            || [PUBLICATION_PREFIX, NETWORK_PREFIX].iter().any(|it| name.starts_with(it));
+        if is_about_privacy || !has_effect {
+            return "Make that change again if you still want it.".to_owned();
+        }
+        format!("To bring back what lost, run `overlay table undo {name} {}`.", self.version)
     }
 }
 
@@ -146,6 +202,10 @@ impl TableEntry {
         let unknown = changes.filter(|change| !known.contains(&change.id.0)).map(|change| change.started_at);
         let logged = sides.iter().filter_map(|side| side.current()).map(|version| version.created_at);
         unknown.chain(logged).min().unwrap_or(0)
+    }
+
+    fn has_receipt(&self, receipt: &Receipt) -> bool {
+        self.receipts.iter().any(|own| own.change == receipt.change)
     }
 
     fn has_partition(&self, partition: &TablePartition) -> bool {

@@ -162,8 +162,8 @@ impl TableCatalog {
             } else if self.is_edited(entry_name, side)
                 && merged.as_ref().zip(own).is_none_or(|(all, own)| !all.includes(&own))
             {
-                let change = if side.version.is_some() { "change" } else { "removal" };
-                let description = format!("The {change} on node {} was overruled.", side.changed_by);
+                let change = if side.version.is_some() { "A change" } else { "Its removal" };
+                let description = format!("{change} on node {} was overruled.", side.changed_by);
                 let content = side.view().map(content).or(result.clone());
                 overruled = content.map(|content| Overruled { description, content, updated: 0 });
             }

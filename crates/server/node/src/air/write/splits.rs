@@ -13,7 +13,8 @@ use overlay_core::site_edits;
 use super::privacy::{Purpose, Review};
 use super::stored_instruments::StoredInstruments;
 use crate::write::plan::sides;
-use crate::write::transaction::{Plan, Transaction};
+use crate::write::transaction::{Plan, Transaction, add_site_edits};
+use crate::write::writer::TableWriter;
 
 /// Plans replacing the sides of the transaction's table or object by one. The side named `keep` is preferred.
 ///
@@ -53,4 +54,27 @@ pub async fn plan<'a>(transaction: &Transaction<'a>, keep: Option<&str>, is_forc
     let plan = sides::plan_separation(transaction, keep).await?;
     tracing::warn!(table = name, error = %failure, "cannot merge the sides of a network split; setting one aside");
     Ok(plan)
+}
+
+/// Copies the private site edits of each table to its network, and to the name that it was given.
+///
+/// The change that has moved the table has copied those that it knew. The other side of a split may have added more.
+pub async fn forward_private_edits(writer: &TableWriter) -> Result<(), Failure> {
+    let catalog = &*writer.current_catalog();
+    for (name, _) in catalog.existing_tables() {
+        let Some(table) = name.strip_suffix(site_edits::SUFFIX).filter(|_| !is_object_name(name)) else { continue };
+        let mut tables = catalog.tables_changed_with(table);
+        tables.retain(|other| {
+            catalog.current_version(other).is_some_and(|version| version.schema.time_column().is_some())
+        });
+        tables.push(table);
+        for network in tables.into_iter().map(|other| catalog.network_name(other)).filter(|network| network != table) {
+            let review = Review { writer, table: name, purpose: Purpose::Merge, before: catalog, after: catalog };
+            let rows = review.private_edits_of(table).await?;
+            if rows.num_rows() > 0 {
+                add_site_edits(writer, &network, rows).await?;
+            }
+        }
+    }
+    Ok(())
 }

@@ -8,7 +8,7 @@ use arrow::array::{Array, ArrayRef, BooleanArray, RecordBatch, new_null_array};
 use arrow::buffer::BooleanBuffer;
 use arrow::compute::kernels::zip::zip;
 use arrow::compute::{cast, filter};
-use arrow::datatypes::{DataType, Field, FieldRef};
+use arrow::datatypes::{DataType, FieldRef};
 use arrow::error::ArrowError;
 use overlay_columnar::line_protocol::{FIELD_SUFFIX, TAG_SUFFIX};
 use overlay_columnar::sql_type::type_name;
@@ -21,7 +21,7 @@ use overlay_storage::upsert::overwriting_rows;
 use overlay_storage::widening::convert_exactly;
 use overlay_transport::services::RejectedRows;
 
-use super::targets::{Targets, are_columns_of, database, is_tag, lacks_database, stored_fields};
+use super::targets::{Targets, accepts, are_columns_of, database, is_tag, lacks_database, stored_fields};
 
 /// Some rows of a request, in the schema of their table.
 #[derive(Clone)]
@@ -212,17 +212,6 @@ pub fn fit(
     let would_merge = overwriting_rows(schema, &fitted.rows, &fitted.rows, &fitted.labels)?;
     rejected.extend(fitted.rejection(&would_merge, || fitted.label_conflict()));
     fitted.select(&!&would_merge)
-}
-
-/// Returns whether a column takes some values of `field`. An imported table has narrower types, and keys of any type.
-fn accepts(column: &ColumnDef, field: &Field) -> bool {
-    match field.data_type() {
-        _ if column.is_untyped => false,
-        DataType::Dictionary(..) => true,
-        DataType::Utf8 => matches!(column.data_type, DataType::Utf8 | DataType::Dictionary(..)),
-        number if number.is_numeric() => column.data_type.is_numeric(),
-        other => *other == column.data_type,
-    }
 }
 
 fn has_value(values: &ArrayRef) -> BooleanBuffer {

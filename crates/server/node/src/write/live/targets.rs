@@ -9,11 +9,14 @@ use arrow::array::{Array, AsArray, RecordBatch};
 use arrow::datatypes::{DataType, Field, FieldRef};
 use overlay_columnar::line_protocol::{DATABASE_TAG, FIELD_SUFFIX, TAG_SUFFIX};
 use overlay_core::TableSchema;
-use overlay_core::table::{ColumnRole, DATABASE_OPTION, TableDefinition};
+use overlay_core::table::{ColumnDef, ColumnRole, DATABASE_OPTION, TableDefinition};
 use rustc_hash::FxHashMap;
 
 /// The columns of a table, by the name that they have in a line and by whether that is a tag.
-pub struct Targets<'a>(FxHashMap<(&'a str, bool), usize>);
+pub struct Targets<'a> {
+    columns: &'a [ColumnDef],
+    by_name: FxHashMap<(&'a str, bool), usize>,
+}
 
 impl<'a> Targets<'a> {
     pub fn new(table: &'a TableDefinition) -> Targets<'a> {
@@ -31,12 +34,22 @@ impl<'a> Targets<'a> {
                 targets.entry((column.name.as_str(), true)).or_insert(index);
             }
         }
-        Targets(targets)
+        Targets { columns: &table.columns, by_name: targets }
     }
 
     /// Returns the column for a tag or a field.
     pub fn find(&self, field: &Field) -> Option<usize> {
-        self.0.get(&(field.name().as_str(), is_tag(field))).copied()
+        let first = *self.by_name.get(&(field.name().as_str(), is_tag(field)))?;
+        let mut column = first;
+        let mut number = 1;
+        // The sides of a network split may have given the field several types.
+        while !accepts(&self.columns[column], field) {
+            number += 1;
+            let name = format!("{}::{number}", field.name());
+            let Some(next) = self.by_name.get(&(name.as_str(), false)) else { return Some(first) };
+            column = *next;
+        }
+        Some(column)
     }
 }
 
@@ -70,6 +83,17 @@ pub fn database(points: &RecordBatch) -> Option<&str> {
     }
     let names = points.columns().last()?.as_any_dictionary_opt()?.values().as_string_opt::<i32>()?;
     (names.len() == 1).then(|| names.value(0))
+}
+
+/// Returns whether a column takes some values of `field`. An imported table has narrower types, and keys of any type.
+pub fn accepts(column: &ColumnDef, field: &Field) -> bool {
+    match field.data_type() {
+        _ if column.is_untyped => false,
+        DataType::Dictionary(..) => true,
+        DataType::Utf8 => matches!(column.data_type, DataType::Utf8 | DataType::Dictionary(..)),
+        number if number.is_numeric() => column.data_type.is_numeric(),
+        other => *other == column.data_type,
+    }
 }
 
 pub fn is_tag(field: &Field) -> bool {

@@ -5,6 +5,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use overlay_cluster::consensus::WriteMode;
 use overlay_cluster::tables::merges::SET_ASIDE_TAG;
 use overlay_cluster::tables::{Stamp, TableCatalog, TableEntry};
 use overlay_core::api::failure::Failure;
@@ -51,11 +52,32 @@ impl Reconciler {
     /// Reconciles concurrent changes whenever this node leads, until it stops.
     pub async fn run(self: Arc<Self>) -> Infallible {
         let mut changes = self.writer.node.membership.changes();
+        let mut checked_members = 1;
         loop {
             let _ = tokio::time::timeout(RETRY_DELAY_MIN, changes.changed()).await;
             self.reconcile_all().await;
+            checked_members = self.check_returned_members(checked_members).await;
             self.report();
         }
+    }
+
+    /// Completes the site edits if more members are reachable than the `checked` ones, and returns the new number of those.
+    async fn check_returned_members(&self, checked: usize) -> usize {
+        let membership = &self.writer.node.membership;
+        if !membership.is_leader() || membership.write_mode() != WriteMode::Available {
+            return 1;
+        }
+        let reachable = self.reachable_members();
+        if reachable <= checked {
+            return reachable;
+        }
+        let is_agreed = membership.is_synchronized() && membership.catalog().lacking_members().is_empty();
+        if is_agreed && splits::forward_private_edits(&self.writer).await.is_ok() { reachable } else { checked }
+    }
+
+    /// Counts the members that this node reaches, including itself.
+    fn reachable_members(&self) -> usize {
+        self.writer.node.membership.topology().members.keys().filter(|id| self.writer.logs.can_reach(id)).count()
     }
 
     /// Raises a problem on the Leader for each recent change that was overruled, and each table that was set aside.
@@ -83,12 +105,8 @@ impl Reconciler {
                 if let Some(description) = &change.overrules
                     && !entry.history.undone().contains_key(&change.version)
                 {
-                    let version = change.version;
                     let message = format!("Both sides of a network split changed {name}. {description}");
-                    let remedy = format!(
-                        "To bring back what lost, run `overlay table undo {name} {version}`, or repeat a removal."
-                    );
-                    raise(format!("{name}@{version}"), message, remedy);
+                    raise(format!("{name}@{}", change.version), message, change.remedy(name));
                 }
             }
         }
@@ -161,11 +179,10 @@ impl Reconciler {
 
     /// Returns whether this node has a side of a table, is alone, and lacks rows of another side.
     async fn has_split_again(&self, catalog: &TableCatalog, name: &str) -> bool {
-        let TableWriter { node, logs, .. } = &*self.writer;
+        let node = &self.writer.node;
         let (own, others): (Vec<&TableEntry>, Vec<&TableEntry>) =
             catalog.entries(name).iter().map(Arc::as_ref).partition(|side| side.changed_by == *node.me());
-        let is_alone = node.membership.topology().members.keys().all(|id| id == node.me() || !logs.can_reach(id));
-        if own.is_empty() || !is_alone {
+        if own.is_empty() || self.reachable_members() > 1 {
             return false;
         }
         let known = ids(own.iter().flat_map(|side| side.current_partitions()));

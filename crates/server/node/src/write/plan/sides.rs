@@ -78,10 +78,7 @@ pub async fn plan_merge<'a>(
         let mut partitions = merge.merge_sides(&present).await?;
         let alternative = merge.with_overruled_rows(&partitions).await?;
         if let Some(removal) = sides.iter().find(|side| side.current().is_none()) {
-            descriptions.push(format!(
-                "Its removal or renaming on node {} was overruled, but not that of its flags and calibrations.",
-                removal.changed_by
-            ));
+            descriptions.push(format!("Its removal or renaming on node {} was overruled.", removal.changed_by));
         }
         if overruled_schema != schema {
             descriptions.push("The earlier change of its definition was overruled.".to_owned());
@@ -108,6 +105,9 @@ pub async fn plan_merge<'a>(
         let mut proposal = catalog.resolve(name, &Vec::from_iter(&sides), content.clone(), overruled.clone(), author);
         for closed in &replayed {
             proposal.add_closed_log(closed.clone());
+        }
+        for removal in sides.iter().filter(|side| side.current().is_none() && content.is_some()) {
+            catalog.restore_supporting(&mut proposal, name, removal, author);
         }
         proposal
     });
@@ -180,7 +180,8 @@ fn unite_schemas(sides: &[&TableEntry]) -> Result<(TableSchema, TableSchema), St
     }
     for other in schemas.iter().rev().skip(1) {
         // The wider side goes first, so that the partitions of neither need to be converted.
-        schema = if other.includes(&schema) { unite(other, &schema)? } else { unite(&schema, other)? };
+        let (first, second) = if other.includes(&schema) { (*other, &schema) } else { (&schema, *other) };
+        schema = unite(first, second, sides.iter().all(|side| side.last_changes.log.is_some()))?;
     }
 
     // The declarations that the sides have changed, or else their common one.

@@ -220,6 +220,11 @@ impl Review<'_> {
         Ok(private_edits(&rows))
     }
 
+    /// Returns those site edits of `network` that make a site private.
+    pub async fn private_edits_of(&self, network: &str) -> Result<RecordBatch, Failure> {
+        Ok(private_edits(&self.read(network, Sources::of(self.before, network).edits).await?.private))
+    }
+
     /// Returns a new edit for each site that may be private in `own`, and that a row of `other` could publish.
     async fn contested(&self, network: &str, own: Parts, other: Parts) -> Result<BTreeSet<StatusRow>, Failure> {
         let mut contested = BTreeSet::new();
