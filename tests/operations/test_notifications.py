@@ -178,6 +178,7 @@ def test_restored_copy_is_silent_until_it_takes_over(request, tmp_path, receiver
         original.run("device", "add", "zigbee2mqtt", "home", "--table", "home", "--broker", f"mqtt://127.0.0.1:{broker.getsockname()[1]}")
         wait_until(lambda: receiver.refused and has_subscribed())
         original.run("backup", backup)
+        original.run("alert", "remove", "smoke")
         assert "--take-over" not in original.call("restore", backup).stderr
     while has_subscribed():
         broker.accept()[0].close()

@@ -1,6 +1,6 @@
 //! Marks the destinations that a restored cluster must not use until it takes over from the original.
 //!
-//! A restore stores the mark before the objects, and only for those that it creates. The cluster's own objects, and
+//! A restore stores the mark before the objects, and only for those that the cluster never had. The cluster's own objects, and
 //! those that get another destination, are therefore not held.
 
 use std::collections::BTreeSet;

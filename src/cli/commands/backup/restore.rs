@@ -127,7 +127,9 @@ pub fn run(global: &GlobalArgs, arguments: &RestoreArgs) -> Result<Exit, CliErro
         let had_schedule = schedules.count() > 0;
         snapshot.tables.retain(|table| table.object::<Held>().is_none());
         if !arguments.take_over {
-            let created = snapshot.tables.iter().filter(|table| !restore.existing.contains_key(&table.name));
+            // A cluster that has removed an object is not a copy of the one that had it.
+            let known = client.list_with_tombstones().await.map_err(to_cli_error(client))?;
+            let created = snapshot.tables.iter().filter(|table| known.iter().all(|(name, _)| *name != table.name));
             take_over::hold(client, created).await?;
         }
         let is_empty = snapshot.tables.is_empty();
