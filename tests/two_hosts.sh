@@ -168,6 +168,9 @@ chmod 600 "$work_dir/$second/.overlay/cluster.key"
 while read -r line; do check $second 0 "$line"; done < <(documented_commands 3)
 for host in $first $second; do
     check $host 0 "overlay status --wait 30" "host 192.168.1.1: C E F; 3 of 3 ready" "; complete"
+    # A complete cluster may still be making its second replicas, which is a warning.
+    deadline=$((SECONDS + 30))
+    while grep -q "too few replicas" <<<"$(on $host "overlay doctor")" && ((SECONDS < deadline)); do :; done
     check $host 0 "overlay doctor" "up in both directions: A–B A–E B–C B–D D–E E–F" "this host (±" \
         "B C D E F store their replicas on the same disk although they are on 2 hosts" "1 warning, 0 problems"
     check $host 0 "overlay query --format csv -o rows.csv" "A → B" "A → E"
