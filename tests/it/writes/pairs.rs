@@ -12,6 +12,7 @@
 //! learned of the stored row at a brief meeting, and not fetched it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use fastrand::Rng;
@@ -27,10 +28,11 @@ use overlay_core::site_edits;
 use overlay_membership::stored_catalog;
 use overlay_transport::objects::{NewAlert, ObjectRequest};
 use overlay_transport::services::TableEdit;
+use parking_lot::Mutex;
 use serde_json::json;
 
 use super::live_cluster::{LiveCluster, START_S, post};
-use super::simulation::{run_for, run_seeds};
+use super::simulation::{SimulationCounters, run_for, run_seeds};
 use crate::support::client::{collect_result, sql};
 
 const HOSTS: [&str; 2] = ["a", "b"];
@@ -464,19 +466,30 @@ impl Pair {
     }
 }
 
+fn run_seed(seed: u64, totals: &Arc<Mutex<SimulationCounters>>) {
+    let mut pair = Pair::start(seed);
+    for _ in 0..EPISODES {
+        pair.run_episode();
+    }
+    if pair.is_available {
+        pair.check_second_node_alone();
+    }
+    let totals = &mut *totals.lock();
+    totals.acknowledged += pair.acknowledged;
+    totals.overruling_merges += pair.overruling.len() as u64;
+}
+
 #[test]
 #[ignore = "long"]
 fn no_fault_of_a_pair_loses_anything_or_stops_a_table() {
-    run_seeds(0..8, |seed, totals| {
-        let mut pair = Pair::start(seed);
-        for _ in 0..EPISODES {
-            pair.run_episode();
-        }
-        if pair.is_available {
-            pair.check_second_node_alone();
-        }
-        let totals = &mut *totals.lock();
-        totals.acknowledged += pair.acknowledged;
-        totals.overruling_merges += pair.overruling.len() as u64;
-    });
+    run_seeds(0..8, run_seed);
+}
+
+/// In these seeds, A closes or merges a log that only B has written, and B then removes the table.
+#[test]
+#[ignore = "long"]
+fn closing_the_log_of_the_other_node_does_not_overrule_its_removal() {
+    for seed in [1356, 1361] {
+        run_seed(seed, &Arc::default());
+    }
 }

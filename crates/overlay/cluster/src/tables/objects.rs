@@ -169,8 +169,9 @@ impl TableCatalog {
             }
         }
         let mut proposal = self.resolve(entry_name, &sides, result, overruled, author);
-        // Another split may follow before the other side has this entry, which is no edit by itself.
-        Arc::make_mut(&mut proposal.0[0].1).last_changes.write = winner.map(|side| side.last_write().clone());
+        if let Some(winner) = winner {
+            proposal.mark_as_copy_of(winner);
+        }
         Some(proposal)
     }
 }

@@ -201,8 +201,13 @@ impl Proposal {
     /// Records that the change only moves rows that table `name` has in `catalog`, and so is not a write of this side.
     pub fn mark_as_flush(&mut self, catalog: &TableCatalog, name: &str) {
         if let [parent] = catalog.entries(name) {
-            Arc::make_mut(&mut self.0[0].1).last_changes.write = Some(parent.last_write().clone());
+            self.mark_as_copy_of(parent);
         }
+    }
+
+    /// Records that the change adds no write to those of `side`. Another split may follow before the others have it.
+    pub fn mark_as_copy_of(&mut self, side: &TableEntry) {
+        Arc::make_mut(&mut self.0[0].1).last_changes.write = Some(side.last_write().clone());
     }
 
     /// Forgets the partitions that earlier changes superseded, and the logs that they settled. Call it if no member can

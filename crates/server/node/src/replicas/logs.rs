@@ -186,6 +186,11 @@ impl LogReplicas {
         Ok(content)
     }
 
+    /// Returns whether all other members have a copy of a log, so that no side of a split lacks its rows.
+    pub(crate) fn is_on_all_others(&self, log: &TableLog) -> bool {
+        self.node.membership.topology().members.keys().all(|node| node == self.node.me() || log.nodes.contains(node))
+    }
+
     /// Returns whether a call to `node` may succeed.
     pub(crate) fn can_reach(&self, node: &NodeId) -> bool {
         node == self.node.me()

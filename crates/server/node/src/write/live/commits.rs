@@ -246,7 +246,7 @@ pub async fn flush(writer: Arc<TableWriter>, flush: Flush) -> Result<(), Failure
     let request = row_request(&transaction, &schema, &partitions, billed_team);
     let first_segment = segments.last().map_or(log.first_segment, |last| last.number + 1);
     // Otherwise the log may have taken rows during a split, and the flush stands for those writes.
-    let is_on_all_members = writer.node.membership.topology().members.keys().all(|node| log.nodes.contains(node));
+    let is_on_all_others = writer.logs.is_on_all_others(&log);
     let next_log = closed.is_none().then_some(TableLog { first_segment, ..log });
     let mut updated = BTreeSet::new();
     for partition in transaction.version()?.into_iter().flat_map(|version| version.partitions.iter()) {
@@ -259,7 +259,7 @@ pub async fn flush(writer: Arc<TableWriter>, flush: Flush) -> Result<(), Failure
     let commit = async {
         let plan = upsert::plan(&transaction, &request, &Principal::Operator, Keys::OnlyIn(&updated)).await?;
         let plan = plan.leaving_log(next_log).amended(|proposal, catalog| {
-            if is_on_all_members {
+            if is_on_all_others {
                 proposal.mark_as_flush(catalog, &table);
             }
             if let Some(closed) = &closed {

@@ -100,11 +100,18 @@ pub async fn plan_merge<'a>(
         content = Some(Content { schema, partitions });
     }
     let computed = computed_partitions(&sides, content.iter().chain(overruled.iter().map(|it| &it.content)));
+    let logs = &transaction.writer.logs;
+    let is_copy = transaction.catalog().is_in_conflict(name)
+        && overruled.is_none()
+        && matches!(sides[..], [side] if side.log.as_ref().is_none_or(|log| logs.is_on_all_others(log)));
     let sides: Vec<TableEntry> = sides.into_iter().cloned().collect();
     let plan = Plan::infallible(move |catalog, author| {
         let mut proposal = catalog.resolve(name, &Vec::from_iter(&sides), content.clone(), overruled.clone(), author);
         for closed in &replayed {
             proposal.add_closed_log(closed.clone());
+        }
+        if is_copy {
+            proposal.mark_as_copy_of(&sides[0]);
         }
         for removal in sides.iter().filter(|side| side.current().is_none() && content.is_some()) {
             catalog.restore_supporting(&mut proposal, name, removal, author);
