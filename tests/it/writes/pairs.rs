@@ -420,6 +420,10 @@ impl Pair {
             if allowed.is_empty() || sides.iter().flatten().any(|attempt| !attempt.is_acknowledged) {
                 allowed.insert(self.settled.get(&item).copied());
             }
+            if self.have_met && matches!(item, Item::Status(_)) {
+                // A merge at the meeting keeps the site private, which then beats a concurrent change.
+                allowed.extend(sides.iter().flatten().map(|attempt| attempt.value).min());
+            }
             assert!(allowed.contains(&actual), "{item:?} is {actual:?} after {sides:?}");
 
             let lasts = sides.each_ref().map(|attempts| attempts.last().filter(|last| last.is_acknowledged));
