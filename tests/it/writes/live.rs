@@ -8,7 +8,9 @@ use overlay_cluster::tables::ChangeId;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::api::request::QuerySpec;
+use overlay_core::declaration::Declaration;
 use overlay_core::table::COLUMNS_MAX;
+use overlay_transport::objects::ObjectRequest;
 use overlay_transport::services::TableEdit;
 use serde_json::json;
 
@@ -525,6 +527,30 @@ fn overruled_removal_or_renaming_keeps_the_flags_and_the_private_sites() {
             assert_eq!(cluster.query("a", "SELECT site_id, site_status FROM new_site_edits").unwrap(), "x|private");
         }
     }
+}
+
+#[test]
+fn table_that_leaves_its_network_keeps_the_sites_that_the_other_side_makes_private() {
+    let mut cluster = LiveCluster::start(&["a", "b"], 0);
+    cluster.write("a", &[("t,s=x v=1i", 0), ("u,s=y v=1i", 0)]);
+    cluster.call("a", async |client| {
+        let declaration = serde_json::json!({ "site": { "column": "s" }, "is_end_stamped": false,
+            "values": [{ "column": "v", "parameter": { "constant": "PM2.5" }, "unit": { "constant": "UG/M3" } }] });
+        let edit = TableEdit::Declare(Some(Box::new(Declaration::from_json(&declaration.to_string()).unwrap())));
+        client.edit_table("t", &edit, ChangeId(901)).await.unwrap();
+        client.edit_table("u", &edit, ChangeId(902)).await.unwrap();
+        client.edit_table("t_site_edits", &TableEdit::Create(site_edits::table()), ChangeId(903)).await.unwrap();
+        client.manage_objects(&ObjectRequest::AddToNetwork { network: "t".into(), table: "u".into() }).await.unwrap();
+    });
+    cluster.set_isolated("a", true);
+    cluster.advance(15);
+    let removal = ObjectRequest::RemoveFromNetwork { network: "t".into(), table: "u".into() };
+    cluster.call("a", async move |client| client.manage_objects(&removal).await.map(drop).unwrap());
+    let statement = "INSERT INTO t_site_edits (site_id, site_status) VALUES ('y', 'private')";
+    cluster.call("b", async move |client| client.execute(sql(statement)).await.map(drop).unwrap());
+    cluster.set_isolated("a", false);
+    cluster.advance(15);
+    assert_eq!(cluster.query("a", "SELECT site_id, site_status FROM u_site_edits").unwrap(), "y|private");
 }
 
 /// B stores a record, but A never learns of that. B then recovers it, and acknowledges its repetition without a change.

@@ -7,16 +7,21 @@ use crate::jurisdiction::Jurisdiction;
 
 /// The maximum number of tables that can be added to a network. Every query of its views scans each.
 pub const ADDED_TABLES_MAX: usize = 8;
+/// The number of former tables that a network remembers.
+const REMOVED_TABLES_MAX: usize = 2 * ADDED_TABLES_MAX;
 /// The maximum length of a network's own limits. Every listing of the catalog has them.
 pub const LIMITS_BYTES_MAX: usize = 16 << 10;
 
-/// A network. A table alone is a network of its name, which is stored only if it has rules.
+/// A network. A table alone is a network of its name, which is stored only if it has rules or former tables.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Network {
     /// The name of the network, which is that of its first table.
     pub name: String,
     /// The other tables, in order of precedence. A table is in at most one network.
     pub added: Vec<String>,
+    /// The tables that have left, the latest last. A merge could not otherwise tell them from new ones.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub removed: Vec<String>,
     #[serde(default, skip_serializing_if = "Rules::is_empty")]
     pub rules: Rules,
 }
@@ -54,7 +59,25 @@ impl Rules {
 impl Network {
     /// Creates the network of one table, without rules.
     pub fn alone(table: &str) -> Network {
-        Network { name: table.to_owned(), added: Vec::new(), rules: Rules::default() }
+        Network { name: table.to_owned(), added: Vec::new(), removed: Vec::new(), rules: Rules::default() }
+    }
+
+    /// Adds a table, unless the network has it.
+    pub fn add(&mut self, table: &str) {
+        self.removed.retain(|other| other != table);
+        if !self.contains(table) {
+            self.added.push(table.to_owned());
+        }
+    }
+
+    /// Removes an added table, and remembers that.
+    pub fn remove(&mut self, table: &str) {
+        self.added.retain(|other| other != table);
+        self.removed.retain(|other| other != table);
+        if self.removed.len() >= REMOVED_TABLES_MAX {
+            self.removed.remove(0);
+        }
+        self.removed.push(table.to_owned());
     }
 
     /// Returns the stored network that applies to `table`. An added table keeps its own for the time after it leaves.
@@ -69,7 +92,7 @@ impl Network {
 
     /// Returns the record to store, or `None` if it would state only defaults.
     pub fn into_record(self) -> Option<Network> {
-        if self.is_alone() && self.rules.is_empty() { None } else { Some(self) }
+        if self == Network::alone(&self.name) { None } else { Some(self) }
     }
 
     /// Returns the names of all tables, in order of precedence.

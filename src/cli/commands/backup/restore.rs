@@ -400,7 +400,7 @@ impl<'a> Restore<'a> {
     }
 
     async fn restore_table(&self, snapshot: &Snapshot, table: &Table) -> Result<(), Failure> {
-        if let Some(Network { name, added, rules }) = table.object() {
+        if let Some(Network { name, added, rules, .. }) = table.object() {
             // Unlike the stored entry, these requests respect the networks that the cluster has.
             for table in added {
                 self.client.manage_objects(&ObjectRequest::AddToNetwork { network: name.clone(), table }).await?;

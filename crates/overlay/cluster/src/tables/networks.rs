@@ -102,7 +102,7 @@ impl TableCatalog {
         if network.added.len() >= ADDED_TABLES_MAX {
             return Err(NetworkError::Full(network.name).into());
         }
-        network.added.push(table.to_owned());
+        network.add(table);
         if network.rules.implied.is_none() && self.check_not_published(name).is_ok() {
             let brought = self.network_of(table).rules;
             network.rules.implied = brought.chosen.or(brought.implied);
@@ -117,7 +117,7 @@ impl TableCatalog {
     pub fn network_without(&self, name: &str, table: &str) -> Result<Option<Network>, TableError> {
         match self.object::<Network>(name) {
             Some(mut network) if self.is_added(name, table) => {
-                network.added.retain(|added| added != table);
+                network.remove(table);
                 Ok(network.into_record())
             }
             _ => Err(NetworkError::NotAdded { table: table.to_owned(), network: name.to_owned() }.into()),
@@ -156,6 +156,8 @@ impl TableCatalog {
             if let Some(added) = network.added.iter_mut().find(|added| *added == name) {
                 self.check_not_published(new_name)?;
                 new_name.clone_into(added);
+                network.add(new_name);
+                network.remove(name);
             } else {
                 check_name(new_name)?;
                 new_name.clone_into(&mut network.name);
@@ -271,8 +273,12 @@ mod tests {
             assert!(matches!(removal, Err(TableError::Network(_))));
         }
         let catalog = replica.restarted("A", 1).catalog;
-        assert_eq!(catalog.objects::<Network>(), [Network { added: vec!["past".into()], ..Network::alone("town") }]);
-        assert_eq!(catalog.network_without("town", "past"), Ok(None));
+        assert_eq!(
+            catalog.objects::<Network>(),
+            [Network { added: vec!["past".into()], removed: vec!["old".into()], ..Network::alone("town") }]
+        );
+        let rest = Network { removed: vec!["old".into(), "past".into()], ..Network::alone("town") };
+        assert_eq!(catalog.network_without("town", "past"), Ok(Some(rest)));
         assert!(catalog.network_without("town", "town").is_err());
     }
 }

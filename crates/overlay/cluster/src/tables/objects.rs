@@ -9,7 +9,7 @@
 use std::sync::Arc;
 
 use overlay_core::TableSchema;
-use overlay_core::network::Network;
+use overlay_core::network::{ADDED_TABLES_MAX, Network};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -49,12 +49,20 @@ impl Object for serde_json::Value {
 impl Object for Network {
     const PREFIX: &'static str = NETWORK_PREFIX;
 
-    /// Keeps only the tables of both sides. A table outside the network has its private sites in edits of its own.
+    /// Keeps the tables of either side, unless the other has removed them, which may have been to hide them.
     fn merge(earlier: Option<Network>, later: Option<Network>) -> Option<Network> {
-        let sides = [earlier, later];
-        let mut network = sides.iter().flatten().last()?.clone();
-        network.added.retain(|table| sides.iter().all(|side| side.as_ref().is_some_and(|side| side.contains(table))));
-        network.into_record()
+        let Some(mut network) = later else { return earlier };
+        let Some(earlier) = earlier else { return Some(network) };
+        for table in &earlier.removed {
+            network.remove(table);
+        }
+        for table in &earlier.added {
+            if !network.removed.contains(table) && network.added.len() < ADDED_TABLES_MAX {
+                network.add(table);
+            }
+        }
+        network.rules = network.rules.or_choices_of(earlier.rules);
+        Some(network)
     }
 }
 
@@ -270,13 +278,18 @@ mod tests {
     }
 
     #[test]
-    fn later_change_of_a_network_does_not_bring_back_a_table() {
+    fn network_gains_the_tables_of_either_side_and_loses_those_that_either_has_removed() {
         let before = Network { added: vec!["old".to_owned(), "lent".to_owned()], ..Network::alone("air") };
-        let mut later = before.clone();
-        later.rules.chosen = Some(Jurisdiction::Eu);
-        assert_eq!(after_split(&before, Some(&before), Some(&later)).as_ref(), Some(&later));
-        later.added.retain(|table| table != "old");
-        let earlier = Network { added: vec!["old".to_owned()], ..before.clone() };
-        assert_eq!(after_split(&before, Some(&earlier), Some(&later)), Some(Network { added: Vec::new(), ..later }));
+        let [mut one, mut other] = [before.clone(), before.clone()];
+        one.add("air_devices");
+        one.remove("lent");
+        other.rules.chosen = Some(Jurisdiction::Eu);
+        other.remove("old");
+        for (earlier, later) in [(&one, &other), (&other, &one)] {
+            let merged = after_split(&before, Some(earlier), Some(later)).unwrap();
+            assert_eq!((merged.added, merged.rules), (vec!["air_devices".to_owned()], other.rules.clone()));
+        }
+        (0..99).for_each(|number| one.remove(&number.to_string()));
+        assert_eq!(one.removed.len(), 2 * ADDED_TABLES_MAX);
     }
 }

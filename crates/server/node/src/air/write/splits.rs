@@ -56,14 +56,17 @@ pub async fn plan<'a>(transaction: &Transaction<'a>, keep: Option<&str>, is_forc
     Ok(plan)
 }
 
-/// Copies the private site edits of each table to its network, and to the name that it was given.
+/// Copies the private site edits of each table to its network, to the name that it was given, and to the tables that
+/// have left its network.
 ///
 /// The change that has moved the table has copied those that it knew. The other side of a split may have added more.
 pub async fn forward_private_edits(writer: &TableWriter) -> Result<(), Failure> {
     let catalog = &*writer.current_catalog();
     for (name, _) in catalog.existing_tables() {
         let Some(table) = name.strip_suffix(site_edits::SUFFIX).filter(|_| !is_object_name(name)) else { continue };
+        let former_tables = catalog.network_of(table).removed;
         let mut tables = catalog.tables_changed_with(table);
+        tables.extend(former_tables.iter().map(String::as_str));
         tables.retain(|other| {
             catalog.current_version(other).is_some_and(|version| version.schema.time_column().is_some())
         });
