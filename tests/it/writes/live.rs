@@ -530,6 +530,21 @@ fn overruled_removal_or_renaming_keeps_the_flags_and_the_private_sites() {
 }
 
 #[test]
+fn overruled_removal_of_a_column_is_a_problem() {
+    let mut cluster = LiveCluster::start(&["a", "b"], 0);
+    cluster.write("a", &[("t,s=x v=1i,w=1i", 0)]);
+    cluster.set_isolated("a", true);
+    cluster.advance(15);
+    cluster.call("a", async |client| client.execute(sql("ALTER TABLE t DROP w")).await.map(drop).unwrap());
+    cluster.write("b", &[("t,s=y v=2i,w=2i", 0)]);
+    cluster.set_isolated("a", false);
+    cluster.advance(15);
+    assert_eq!(cluster.query("a", "SELECT s, w FROM t").unwrap(), "x|null y|2");
+    let problems = cluster.call("a", async |client| client.problems(std::time::Duration::from_secs(1)).await.unwrap());
+    assert!(problems.iter().any(|problem| problem.message.contains("the column w was overruled")), "{problems:?}");
+}
+
+#[test]
 fn table_that_leaves_its_network_keeps_the_sites_that_the_other_side_makes_private() {
     let mut cluster = LiveCluster::start(&["a", "b"], 0);
     cluster.write("a", &[("t,s=x v=1i", 0), ("u,s=y v=1i", 0)]);

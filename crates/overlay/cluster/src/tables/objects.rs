@@ -74,6 +74,9 @@ impl Object for Publication {
         let earlier = earlier?;
         let mut page = later?;
         page.grid_m = page.grid_m.max(earlier.grid_m);
+        if page.embedders.iter().any(|origin| origin == "*") {
+            page.embedders.clone_from(&earlier.embedders);
+        }
         page.embedders.retain(|origin| earlier.embedders.iter().any(|other| other == origin || other == "*"));
         page.shows_names &= earlier.shows_names;
         page.site_names.retain(|site, _| earlier.site_names.contains_key(site));
@@ -270,6 +273,10 @@ mod tests {
         let [earlier, later] = ["one", "two"].map(|title| Publication { title: title.to_owned(), ..before.clone() });
         assert_eq!(after_split(&before, Some(&earlier), Some(&later)).as_ref(), Some(&later));
         assert_eq!(merge(&before, None, Some(&later)), (None, Some(later)));
+        let [one, any] = ["https://a.example", "*"]
+            .map(|origin| Publication { embedders: vec![origin.to_owned()], ..before.clone() });
+        assert_eq!(after_split(&before, Some(&one), Some(&any)).as_ref(), Some(&one));
+        assert_eq!(after_split(&before, Some(&any), Some(&one)), Some(one));
         let coarser = Publication { grid_m: 2000, ..before.clone() };
         let nameless = Publication { shows_names: false, site_names: [].into(), ..before.clone() };
         let both = Some(Publication { grid_m: 2000, ..nameless.clone() });

@@ -53,7 +53,7 @@ use crate::write::queues::Queues;
 use crate::write::writer::TableWriter;
 
 /// The maximum time that a query waits for the cluster to settle. Nodes check for new data every second. A longer wait
-/// tolerates slower disks, but delays the error for a conflict that needs an operator.
+/// tolerates slower disks, but delays the error for a merge that waits for a node.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The minimum pause between two planning attempts, however many announcements arrive.
 const REPLAN_DELAY: Duration = Duration::from_millis(50);

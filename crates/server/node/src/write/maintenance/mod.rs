@@ -4,7 +4,7 @@
 //! - `history` drops the changes that are too old to be kept, by the time that `history_clock` trusts, or by
 //!   `history_checkpoints`.
 //! - `retention` drops the rows that have expired.
-//! - `reconciler` ends the conflicts that need no decision.
+//! - `reconciler` merges the sides of a network split.
 //! - `lost_partitions` replaces damaged partitions by gaps.
 
 pub(crate) mod compaction;

@@ -83,6 +83,9 @@ pub async fn plan_merge<'a>(
         if overruled_schema != schema {
             descriptions.push("The earlier change of its definition was overruled.".to_owned());
         }
+        if let Some(column) = present.iter().find_map(|side| returning_column(side, &schema)) {
+            descriptions.push(format!("The removal or renaming of the column {column} was overruled."));
+        }
         let count = merge.overruled_count + count_rows(&merge.undeleted_rows);
         if count > 0 {
             descriptions.push(format!("The changes of one side to {} were overruled.", plural(count, "row")));
@@ -214,6 +217,14 @@ fn unite_schemas(sides: &[&TableEntry]) -> Result<(TableSchema, TableSchema), St
     let mut losers = declarations.iter().filter(|own| own.is_none_or(|own| !includes(&merged, own)));
     let overruled = losers.next().map_or_else(|| merged.clone(), |loser| declared(*loser));
     Ok((merged, overruled))
+}
+
+/// Returns a column of the `merged` table that `side` had, and no longer has.
+fn returning_column<'a>(side: &TableEntry, merged: &'a TableSchema) -> Option<&'a str> {
+    let has = |schema: &TableSchema, name: &str| schema.columns.iter().any(|column| column.name == name);
+    let current = &side.current()?.schema;
+    let mut names = merged.columns.iter().map(|column| column.name.as_str());
+    names.find(|name| !merged.is_view() && !has(current, name) && side.schemas().any(|earlier| has(earlier, name)))
 }
 
 /// Adds the values that only `others` declare, unless `preferred` has removed them.
