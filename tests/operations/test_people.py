@@ -176,6 +176,10 @@ def test_a_caretakers_mapping_applies_only_to_her_device(cluster):
     assert call(cluster, "/write", cluster.token("collector", "append"), "kits,sensor=k0 dust=500")[0] == 204
     meaning = 'columns.dust = { parameter = "PM2.5", unit = "UG/M3" }'
     ana.run("device", "add", *kit(1, more=meaning), "k7", code=2, message="stored column dust")
+    add_device(ana, *kit(1, more="columns.dust = {}"), "k7")
+    assert call(cluster, "/write", cluster.token("collector2", "append"), "kits,sensor=k0 pm10=500\nshed,place=k0 v=1")[0] == 204
+    ana.run("device", "add", "line-protocol", "k8", "--table=kits", code=2, message="stored column pm10")
+    ana.run("device", "add", "line-protocol", "k8", "--table=shed", code=2, message="key lacks sensor")
 
 
 def test_a_caretaker_writes_no_site_of_others(cluster):
@@ -192,7 +196,8 @@ def test_a_caretaker_writes_no_site_of_others(cluster):
 
     for options in "line-protocol all --gateway", "zigbee2mqtt all --broker=mqtt://198.51.100.7":
         cleo.run("device", "add", *options.split(), code=2, message="gateway")
-    for site, table in ("hill", "town"), ("hill", "rain"), ("hall", "agency"):
+    add_device(cleo, "line-protocol", "garden", "--table=agency")
+    for site, table in ("hill", "town"), ("hill", "rain"), ("hall", "agency"), ("hall", "agency_devices"):
         cleo.run("device", "add", "line-protocol", site, "--table", table, code=2, message="readings of someone else")
     for line in "town,sensor=hill humidity=99 1700000000", "town,sensor=hill pm25=0 1700000060", "rain,sensor=hill ph=1,new=1 1700000000":
         assert call(cluster, "/write?precision=s", cleo.token, line)[0] == 400, line

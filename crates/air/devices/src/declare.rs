@@ -98,11 +98,14 @@ pub fn conflicting_column<'a>(table: &'a TableDefinition, columns: &Columns) -> 
     None
 }
 
-/// Returns a column of the table that its views do not read, and to which `columns` would give a meaning.
-pub fn undeclared_column<'a>(table: &'a TableDefinition, columns: &Columns) -> Option<&'a str> {
+/// Returns a column of the table that its views do not read, and to which a device could give a meaning. It can write
+/// the standard columns and `columns`.
+pub fn undeclared_column(table: &TableSchema, columns: Columns) -> Option<&str> {
+    let written = STANDARD.columns.clone().into_iter().chain(columns).collect();
+    let extended = extension(table, &written, None)?.declaration;
     let is_declared = |name| table.declaration.as_ref().is_some_and(|it| describe_column(it, name).is_some());
     let mut names = table.columns.iter().map(|column| column.name.as_str());
-    names.find(|name| (columns.contains_key(*name) || columns.contains_key(base_name(name))) && !is_declared(name))
+    names.find(|name| describe_column(&extended, name).is_some() && !is_declared(name))
 }
 
 /// Describes what the views make of a column, as in `PM2.5:UG/M3 in pm25`. Returns `None` if they do not read it.

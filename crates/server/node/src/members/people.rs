@@ -160,6 +160,8 @@ async fn invite(
 
 async fn accept(node: &NodeContext, hash: &str, digits: &str) -> Result<PeopleReply, Failure> {
     let secret = format!("{TOKEN_PREFIX}{}", checked_digits(digits)?);
+    // The other side of a split may have removed the person.
+    node.ensure_pair_is_complete("an invitation is accepted").await?;
     let now_s = os::unix_time().as_secs();
     let entries = node.membership.tokens().table().read().accepting_entries(hash, &token_hash(&secret), now_s);
     let [used, token] = entries.map_err(refusal)?;

@@ -24,6 +24,7 @@ use overlay_core::quote::{identifier, literal};
 use overlay_devices::declare::undeclared_column;
 use overlay_devices::{Mapping, SITE_TAG};
 use overlay_host::os;
+use overlay_membership::context::CONFIRMATION_TIMEOUT;
 use overlay_transport::credential::{Credential, DEVICE_TOKEN_DIGITS, TOKEN_PREFIX, token_hash};
 use overlay_transport::devices::{DeviceKind, DeviceReply, DeviceRequest, DeviceStatus, KeyAssignment, NewDevice};
 use overlay_transport::principal::Principal;
@@ -145,7 +146,7 @@ impl DeviceManager {
         let has_wildcard = subscription.as_ref().is_some_and(|subscription| subscription.topic.contains(['+', '#']));
         let requested = grant(name, new, kind, has_wildcard)?;
         let grant = DeviceGrant { table: self.destination(&requested, mapping, caller)?, ..requested.clone() };
-        let network = node.membership.catalog().current().network_name(&requested.table);
+        let network = self.instruments_of(&requested.table, caller).network();
         if let Some(caretaker) = caller.caretaker_name() {
             self.check_confined(&grant, mapping, &network, caretaker, caller).await?;
         }
@@ -246,14 +247,14 @@ impl DeviceManager {
         let instruments = self.instruments_of(table, caller);
         let mut sources = Vec::new();
         if let Some(schema) = instruments.schema() {
-            if let Some(column) = mapping.and_then(|mapping| undeclared_column(&schema, &mapping.columns)) {
+            let columns = mapping.map(|mapping| mapping.columns.clone()).unwrap_or_default();
+            if let Some(column) = undeclared_column(&schema, columns) {
                 return Err(caller.deny(&format!("give the stored column {column} a meaning")));
             }
-            match schema.columns.iter().position(|column| column.name == SITE_TAG) {
-                Some(index) if schema.series_key.contains(&index) => sources.push((table.clone(), SITE_TAG)),
-                Some(_) => return Err(caller.deny(&format!("add a device to {table}, whose key lacks {SITE_TAG}"))),
-                None => {}
+            if schema.series_key.iter().all(|&index| schema.columns[index].name != SITE_TAG) {
+                return Err(caller.deny(&format!("add a device to {table}, whose key lacks {SITE_TAG}")));
             }
+            sources.push((table.clone(), SITE_TAG));
         }
         if instruments.caretaker(site).as_deref() == Some(caretaker) {
             return Ok(());
@@ -377,11 +378,13 @@ impl DeviceManager {
             self.store::<Subscription>(&object_name(name), None, caller).await?;
         }
         let remaining = self.valid_tokens();
+        // The other side of a split may have added a device with the same mapping.
+        let knows_all_devices = node.membership.confirm_current(CONFIRMATION_TIMEOUT).await.is_ok();
         for grant in named.into_iter().filter_map(|token| token.device) {
             self.instruments_of(&grant.table, caller).retain(&remaining).await?;
             let is_stored = node.membership.catalog().current().object::<StoredMapping>(grant.kind()).is_some();
-            if is_stored && remaining.iter().flat_map(|token| &token.device).all(|other| other.mapping != grant.mapping)
-            {
+            let is_used = remaining.iter().flat_map(|token| &token.device).any(|other| other.mapping == grant.mapping);
+            if is_stored && knows_all_devices && !is_used {
                 self.store::<StoredMapping>(grant.kind(), None, caller).await?;
             }
         }

@@ -111,16 +111,15 @@ impl TableInstruments<'_> {
 
     /// Returns the caretaker to whom a site belongs.
     pub fn caretaker(&self, site: &str) -> Option<String> {
-        self.stored().caretakers.remove(site)
+        self.stored().caretakers.remove(site).filter(|name| !name.is_empty())
     }
 
     /// Gives a site to a caretaker, or to the administrators.
     pub async fn set_caretaker(&self, site: &str, caretaker: Option<String>) -> Result<(), Failure> {
         let mut stored = self.stored();
-        match caretaker {
-            Some(caretaker) => stored.caretakers.insert(site.to_owned(), caretaker),
-            None => stored.caretakers.remove(site),
-        };
+        if caretaker.is_some() || stored.caretakers.contains_key(site) {
+            stored.caretakers.insert(site.to_owned(), caretaker.unwrap_or_default());
+        }
         self.store(stored).await
     }
 
@@ -274,6 +273,12 @@ impl TableInstruments<'_> {
 
     pub fn has_views(&self) -> bool {
         self.schema().is_some_and(|schema| has_views(&schema))
+    }
+
+    /// Returns the name of the network that the table is in, or that it joins with its first readings.
+    pub fn network(&self) -> String {
+        let joined = self.table.strip_suffix(COMPANION_SUFFIX).filter(|_| self.stored().joining.contains(self.table));
+        self.writer.current_catalog().network_name(joined.unwrap_or(self.table))
     }
 
     fn is_companion(&self) -> bool {

@@ -20,7 +20,8 @@ pub struct StoredInstruments {
     /// Those of them that have yet to join.
     pub joining: BTreeSet<String>,
     /// The caretaker of each site whose last device a caretaker has added. Tokens cannot record that: a node of 0.3.0
-    /// would drop the field, and never agree with the others about the tokens.
+    /// would drop the field, and never agree with the others about the tokens. The name is empty if an administrator
+    /// has taken the site over.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub caretakers: BTreeMap<String, String>,
 }
@@ -44,7 +45,12 @@ impl Object for StoredInstruments {
         }
         merged.companions.extend(earlier.companions);
         merged.joining.extend(earlier.joining);
-        merged.caretakers = earlier.caretakers.into_iter().chain(merged.caretakers).collect();
+        for (site, theirs) in earlier.caretakers {
+            let own = merged.caretakers.entry(site).or_insert_with(|| theirs.clone());
+            if *own != theirs {
+                own.clear();
+            }
+        }
         Some(merged)
     }
 }
@@ -53,5 +59,24 @@ impl StoredInstruments {
     /// Returns the name of a table's object. Tables with very long names may share one.
     pub fn name(table: &str) -> String {
         format!("{table:.TABLE_CHARACTERS$}")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn merge_leaves_a_disputed_site_to_the_administrators() {
+        let side = |owners: &[(&str, &str)]| {
+            let caretakers = owners.iter().map(|(site, name)| ((*site).to_owned(), (*name).to_owned())).collect();
+            StoredInstruments { caretakers, ..StoredInstruments::default() }
+        };
+        let one = side(&[("farm", "Ana"), ("park", ""), ("yard", "Ana")]);
+        let other = side(&[("farm", "Bo"), ("park", "Ana")]);
+        let expected = side(&[("farm", ""), ("park", ""), ("yard", "Ana")]).caretakers;
+        for (earlier, later) in [(one.clone(), other.clone()), (other, one)] {
+            assert_eq!(StoredInstruments::merge(Some(earlier), Some(later)).unwrap().caretakers, expected);
+        }
     }
 }
