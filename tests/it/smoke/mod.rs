@@ -18,6 +18,7 @@ use overlay_client::Client;
 use overlay_cluster::notifications::NotificationSettings;
 use overlay_cluster::tables::ChangeId;
 use overlay_config::Config;
+use overlay_core::site_edits;
 use overlay_host::os;
 use overlay_node::Node;
 use overlay_runtime::environment::Environment;
@@ -31,6 +32,7 @@ use turmoil::Sim;
 
 use self::receivers::{CHAT, Outage, Received, Shared, listen, serve_http, serve_smtp};
 use crate::membership::simulation::{environment, seeds, simulated_config, state_dir};
+use crate::support::client::sql;
 use crate::writes::live_cluster::{client, post};
 use crate::writes::simulation::run_for;
 
@@ -70,6 +72,10 @@ enum Fault {
     Receiver(Outage),
     /// The owner removes the views that the alert reads, before the smoke.
     BrokenAlert,
+    /// The owner has given the alert no destination.
+    NoDestination,
+    /// The owner has marked all sensors as indoor.
+    AllIndoors,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -109,7 +115,9 @@ fn each_recipient_is_retried_alone_and_a_refusal_stops_the_heartbeat() {
 #[test]
 #[ignore = "long"]
 fn heartbeat_stops_when_an_alert_fails_or_the_node_of_the_sensors_is_lost() {
-    assert_eq!(Episode::small(&["a"], Fault::BrokenAlert).run(0).0, Outcome::HeartbeatStopped);
+    for fault in [Fault::BrokenAlert, Fault::NoDestination, Fault::AllIndoors] {
+        assert_eq!(Episode::small(&["a"], fault).run(0).0, Outcome::HeartbeatStopped, "{fault:?}");
+    }
     let episode = Episode { entry: "b", ..Episode::small(&["a", "b"], Fault::Crash("b")) };
     assert_eq!(episode.run(0).0, Outcome::HeartbeatStopped);
 }
@@ -177,7 +185,7 @@ impl Episode {
             let now = sim.elapsed();
             if now >= start + self.fault_delay {
                 match fault_to_come.take() {
-                    None | Some(Fault::BrokenAlert) => {}
+                    None | Some(Fault::BrokenAlert | Fault::NoDestination | Fault::AllIndoors) => {}
                     Some(Fault::Crash(host)) => sim.crash(host),
                     Some(Fault::Restart(host)) => sim.bounce(host),
                     Some(Fault::Isolation(host)) => {
@@ -241,8 +249,8 @@ impl Episode {
             NotificationSettings { smtp: Some(smtp), from: Some("air@example.org".into()), ..Default::default() };
         owner.manage_objects(&ObjectRequest::Notifications(NotificationRequest::Set(settings))).await?;
         let webhook = if self.uses_mail { format!("mailto:{}", ADDRESSES.join(",")) } else { format!("http://{web}/") };
-        let alert =
-            NewAlert { table: Some("air".into()), aqi: Some(101), webhook: Some(webhook), ..NewAlert::default() };
+        let webhook = if matches!(self.fault, Some(Fault::NoDestination)) { None } else { Some(webhook) };
+        let alert = NewAlert { table: Some("air".into()), aqi: Some(101), webhook, ..NewAlert::default() };
         owner.manage_objects(&ObjectRequest::AddAlert { name: "smoke".into(), alert }).await?;
         let settings = NotificationSettings { heartbeat: Some(format!("http://{web}/")), ..Default::default() };
         owner.manage_objects(&ObjectRequest::Notifications(NotificationRequest::Set(settings))).await?;
@@ -252,6 +260,12 @@ impl Episode {
 
         if matches!(self.fault, Some(Fault::BrokenAlert)) {
             owner.edit_table("air", &TableEdit::Declare(None), ChangeId(2)).await?;
+        }
+        if matches!(self.fault, Some(Fault::AllIndoors)) {
+            owner.edit_table("air_site_edits", &TableEdit::Create(site_edits::table()), ChangeId(2)).await?;
+            let statement =
+                "INSERT INTO air_site_edits (site_id, site_status) SELECT DISTINCT sensor, 'indoor' FROM air";
+            owner.execute(sql(statement)).await?;
         }
 
         // The episode begins with enough readings for a warning. How many that takes is tested elsewhere.

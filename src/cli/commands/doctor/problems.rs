@@ -13,8 +13,15 @@ pub async fn check(target: &Target, probes: &[Probe]) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (probe, problems) in probes.iter().zip(lists) {
         let Some(status) = probe.status() else { continue };
+        let Some(problems) = problems else {
+            findings.push(Finding::warning(
+                format!("{} did not list its problems", probe.id),
+                "check its disk and its log",
+            ));
+            continue;
+        };
         let has_leader_responded = probes.iter().any(|other| other.id == status.leader && other.status().is_some());
-        for Problem { kind, message, remedy, .. } in problems.unwrap_or_default() {
+        for Problem { kind, message, remedy, .. } in problems {
             if kind.is_about_cluster() && status.leader != probe.id && has_leader_responded {
                 continue;
             }

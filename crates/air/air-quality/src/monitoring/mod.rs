@@ -194,14 +194,17 @@ pub fn all_clear(rule: &AlertRule) -> Option<String> {
     // No index rates PM1, which is a third of the work for most sensors.
     Some(format!(
         "SELECT 1 AS is_clear FROM {} WHERE parameter <> 'PM1' AND {}
-HAVING count(aqi) FILTER (WHERE last_utc >= now() - INTERVAL '{} hours') > 0
-  AND count(CASE WHEN ({}) AND {} THEN 1 END) = 0",
+HAVING count(aqi) FILTER (WHERE last_utc >= now() - INTERVAL '{} hours') > 0 AND count(CASE WHEN {} THEN 1 END) = 0",
         bridged(rule.table.as_deref()?, index, ALERT_HOURS),
-        is_watched(&rule.sites),
+        can_fire(&rule.sites),
         recent_hours(rule.stale_after_s),
         reaches(lowest),
-        has_status("site_status", SiteStatus::is_ambient),
     ))
+}
+
+/// Returns the condition that an index is of the outdoor air at one of `sites`.
+fn can_fire(sites: &[String]) -> String {
+    format!("{} AND {}", is_watched(sites), has_status("site_status", SiteStatus::is_ambient))
 }
 
 /// Returns the age in hours up to which an index is recent.
@@ -210,19 +213,18 @@ fn recent_hours(stale_after_s: u32) -> u32 {
     if stale_after_s == 0 { ALERT_HOURS } else { stale_after_s.div_ceil(3600) + 1 }
 }
 
-/// Selects a `problem` unless one of `sites` has an index from the last `seconds`, or from the last day if that is 0. Also
+/// Selects a `problem` unless one of `sites` has an outdoor index from the last `seconds`, or from the last day if that is 0. Also
 /// counts the `sites` whose index could fire.
 fn missing_aqi(table: &str, index: AirIndex, seconds: u32, sites: &[String]) -> String {
     let hours = recent_hours(seconds);
     let problem = format!("no site has a recent {}; see the column status of {table}_current", index.scale().label);
     format!(
         "SELECT CASE WHEN count(aqi) FILTER (WHERE last_utc >= now() - INTERVAL '{hours} hours') = 0 THEN {} END AS problem,
-  count(DISTINCT CASE WHEN aqi IS NOT NULL AND {} THEN site_id::text END) AS sites
+  count(DISTINCT CASE WHEN aqi IS NOT NULL THEN site_id::text END) AS sites
 FROM {} WHERE {}",
         literal(&problem),
-        has_status("site_status", SiteStatus::is_ambient),
         bridged(table, index, hours.clamp(ALERT_HOURS, current::HOURS_MAX)),
-        is_watched(sites),
+        can_fire(sites),
     )
 }
 

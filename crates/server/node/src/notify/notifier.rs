@@ -230,7 +230,11 @@ impl Notifier {
         let mut outcomes = Vec::new();
         for destination in channels.settings.destinations() {
             let name = if destination.starts_with(MAILTO) { "e-mail" } else { "webhook" };
-            outcomes.push((name, channels.send_to_each(&destination, &message).await));
+            let outcome = channels.send_to_each(&destination, &message).await;
+            if outcome.is_ok() {
+                self.forget_failures(&destination);
+            }
+            outcomes.push((name, outcome));
         }
         if let Some(url) = &channels.settings.heartbeat {
             // The service could not tell it from the heartbeat of the original.
@@ -244,6 +248,13 @@ impl Notifier {
             tests.push(TestDelivery { is_accepted, outcome: format!("{name}: {outcome}"), text: message.text.clone() });
         }
         tests
+    }
+
+    fn forget_failures(&self, destination: &str) {
+        let mut state = self.state.lock();
+        for recipient in each_recipient(destination) {
+            state.by_destination.entry(recipient).and_modify(Reports::forget_failure);
+        }
     }
 
     /// Describes each destination to which the last delivery failed.

@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use overlay_cluster::alerts::Alert;
+use overlay_cluster::alerts::{Alert, AlertRule, Instance, Template};
+use overlay_cluster::notifications::NotificationSettings;
 use overlay_runtime::problems::ProblemKind;
 use tokio::time::Instant;
 
@@ -40,16 +41,19 @@ impl AlertWatch {
             since.insert(key, start);
             now - start >= GRACE
         };
-        let stored: Vec<Alert> =
-            if node.membership.is_leader() { alerts.writer.current_catalog().objects() } else { Vec::new() };
+        let catalog = alerts.writer.current_catalog();
+        let stored: Vec<Alert> = if node.membership.is_leader() { catalog.objects() } else { Vec::new() };
+        let can_announce_smoke = stored.iter().any(|Alert { rule, .. }| is_about_smoke(rule) && rule.webhook.is_some());
+        let has_heartbeat = NotificationSettings::of(&catalog).heartbeat.is_some();
         let mut raised = Vec::new();
         let mut raise = |kind, name: &str, message: String, remedy: &str| {
             node.problems().raise(kind, name, message, remedy);
             raised.push((kind, name.to_owned()));
         };
         for alert in stored {
-            // Such an alert announces nothing in any case.
-            if alert.rule.webhook.is_none() || alert.rule.is_paused(node.membership.unix_ms()) {
+            // An alert without a destination counts only if the heartbeat is all that can tell of smoke.
+            let is_last_resort = has_heartbeat && !can_announce_smoke && is_about_smoke(&alert.rule);
+            if (alert.rule.webhook.is_none() && !is_last_resort) || alert.rule.is_paused(node.membership.unix_ms()) {
                 continue;
             }
             let alert = alerts.newest(alert);
@@ -60,6 +64,10 @@ impl AlertWatch {
             {
                 let message = format!("The alert {name} {fault}, and may miss what it looks for.");
                 raise(ProblemKind::Alert, name, message, "See the cause in `overlay alert list`.");
+            }
+            if is_last_resort && alert.instances.iter().any(Instance::is_row) {
+                let message = format!("The alert {name} fires, and has no destination.");
+                raise(ProblemKind::Delivery, name, message, "Add it again with --webhook or --email.");
             }
             if alerts.is_held(&alert.rule) {
                 continue;
@@ -79,6 +87,10 @@ impl AlertWatch {
             node.problems().retain(kind, |name| name.is_empty() || raised.contains(&(kind, name.to_owned())));
         }
     }
+}
+
+fn is_about_smoke(rule: &AlertRule) -> bool {
+    matches!(rule.template, Some(Template::Aqi { .. }))
 }
 
 /// Returns what keeps the last evaluation of an alert from counting.
