@@ -42,16 +42,17 @@ pub enum Purpose {
 /// that ended, the totals, the health advice and the link. It counts the instances for which there is no room.
 ///
 /// A text that leads to the public page is likely to be passed on, so it does not name private sites. On stale data it
-/// names none, because an unreachable member may know that a site has become private.
+/// names none, because an unreachable member may know that a site has become private. Nor does it name one whose end
+/// has waited for a pause.
 pub fn message(rule: &AlertRule, notification: &Notification, purpose: Purpose) -> String {
     let overview = &notification.overview;
     let mut instances = notification.instances.clone();
     sort_worst_first(rule.template, &mut instances);
     if let Some(Link::Public(_)) = notification.link {
-        for Instance { row, .. } in &mut instances {
+        for Instance { row, ended_at, .. } in &mut instances {
             if row.is_private {
                 row.site_name = Some("A private site".to_owned());
-            } else if overview.is_stale {
+            } else if overview.is_stale || (overview.follows_pause && ended_at.is_some()) {
                 row.site_name = Some("A site".to_owned());
             }
         }
@@ -533,6 +534,12 @@ Unhealthy: ";
         let limited = AlertRule { sites: vec!["farm".to_owned()], ..rule(SMOKE) };
         let text = message(&limited, &all_clear, Purpose::Change);
         assert!(text.contains(": the air at its sites has improved\n") && !text.contains("town"), "{text}");
+        let high = rule(Some(Template::Aqi { index: AirIndex::Us, lowest: 301 }));
+        let text = message(&high, &all_clear, Purpose::Change);
+        assert!(text.starts_with("Air in our town is below US AQI 301, but may still be polluted\n"), "{text}");
+        all_clear.overview.follows_pause = true;
+        assert!(!message(&rule(SMOKE), &all_clear, Purpose::Change).contains("Farm"));
+        all_clear.overview.follows_pause = false;
         all_clear.overview.is_stale = true;
         let text = message(&rule(SMOKE), &all_clear, Purpose::Change);
         assert!(text.starts_with("Air in our town may still be polluted\n"), "{text}");

@@ -8,7 +8,7 @@ use overlay_core::air_index::AirIndex;
 use overlay_core::plural::plural;
 
 /// The beginnings of a title that can be the subject of a sentence about the air.
-const SUBJECTS: [&str; 4] = ["air in ", "air at ", "air around ", "air quality"];
+const SUBJECTS: [&str; 5] = ["air in ", "air at ", "air around ", "air quality in ", "air quality at "];
 
 /// Returns the headline, which is not escaped. `may_reassure` says whether PM2.5 supports a reassuring category.
 pub(super) fn headline(rule: &AlertRule, notification: &Notification, may_reassure: bool) -> String {
@@ -18,8 +18,12 @@ pub(super) fn headline(rule: &AlertRule, notification: &Notification, may_reassu
         return format!("{name}: cannot be evaluated");
     }
     let noun = match rule.template {
-        Some(Template::Aqi { index, .. }) => {
-            let subject = subject(overview.title.as_deref().or(rule.title.as_deref()));
+        Some(Template::Aqi { index, lowest }) => {
+            let mut subject = subject(overview.title.as_deref().or(rule.title.as_deref()));
+            if !rule.sites.is_empty() {
+                // The air elsewhere in the town may be hazardous.
+                subject = format!("{name}: the air");
+            }
             if let Some(&(worst, _)) = overview.sites_by_category.last()
                 && (may_reassure || !is_reassuring(index, worst))
             {
@@ -28,9 +32,8 @@ pub(super) fn headline(rule: &AlertRule, notification: &Notification, may_reassu
             let ended = Vec::from_iter(instances.iter().filter(|it| it.is_row() && it.ended_at.is_some()));
             if *firing == 0 && !ended.is_empty() {
                 let is_measured = !overview.is_stale && ended.iter().all(|instance| instance.row.has_fresh_index());
-                // The air elsewhere in the town may be hazardous.
-                let subject = if rule.sites.is_empty() { subject } else { format!("{name}: the air at its sites") };
-                return format!("{subject} {}", if is_measured { "has improved" } else { "may still be polluted" });
+                let place = if rule.sites.is_empty() { "" } else { " at its sites" };
+                return format!("{subject}{place} {}", relief(index, lowest, is_measured));
             }
             "high value"
         }
@@ -52,7 +55,8 @@ pub(super) fn at_least(overview: &Overview) -> &'static str {
 
 fn subject(title: Option<&str>) -> String {
     let Some(title) = title else { return "The air".to_owned() };
-    if SUBJECTS.iter().any(|start| title.to_lowercase().starts_with(start)) {
+    let lowercase = title.to_lowercase();
+    if lowercase == "air quality" || SUBJECTS.iter().any(|start| lowercase.starts_with(start)) {
         return title.to_owned();
     }
     format!("{title}: the air")
@@ -73,6 +77,18 @@ fn pollution(index: AirIndex, overview: &Overview, worst: i8) -> String {
         Some(category) => format!("{}, and {local} at {worst_sites}", predicate(index, category)),
         None => format!("{local} at {worst_sites} of {}", measured.max(sites_from(1))),
     }
+}
+
+/// Completes "The air" when no index reaches `lowest` any more, which says little if that is high.
+fn relief(index: AirIndex, lowest: u32, is_measured: bool) -> String {
+    if !is_measured {
+        return "may still be polluted".to_owned();
+    }
+    let below = index.scale().category_number(i64::from(lowest) - 1);
+    if below.is_none_or(|category| is_reassuring(index, category)) {
+        return "has improved".to_owned();
+    }
+    format!("is below {} {lowest}, but may still be polluted", index.scale().label)
 }
 
 /// Completes "The air" with a category. Some indices name the pollution or the risk instead of the air.
@@ -109,7 +125,7 @@ mod tests {
 
     #[test]
     fn a_title_is_the_subject_only_if_it_names_the_air() {
-        let subjects = [Some("Air in our town"), Some("Air quality"), Some("Air Watch"), None].map(subject);
-        assert_eq!(subjects, ["Air in our town", "Air quality", "Air Watch: the air", "The air"]);
+        let subjects = [Some("Air in our town"), Some("Air quality"), Some("Air quality map"), None].map(subject);
+        assert_eq!(subjects, ["Air in our town", "Air quality", "Air quality map: the air", "The air"]);
     }
 }

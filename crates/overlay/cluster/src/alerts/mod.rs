@@ -162,6 +162,8 @@ pub struct Overview {
     pub sites_by_category: Vec<(i8, usize)>,
     /// The title of the public page.
     pub title: Option<String>,
+    /// Whether the ended rows may have been seen long ago.
+    pub follows_pause: bool,
     /// The remaining fields describe the [`Evaluation`].
     pub sites_measured: Option<usize>,
     pub has_problem: bool,
@@ -304,6 +306,10 @@ impl Alert {
                 notification.overview.omitted_firing = 0;
             }
             self.outbox.retain(|notification| !notification.instances.is_empty() && self.rule.webhook.is_some());
+            if self.instances.iter().any(Instance::is_row) {
+                // An all-clear is outdated.
+                self.outbox.retain(|notification| notification.firing > 0);
+            }
             self.muted_since.get_or_insert(now_ms);
         }
         // The air at a site that is no longer watched has not improved.
@@ -341,6 +347,7 @@ impl Alert {
             omitted_ended: ended.len() - kept_ended.len(),
             sites_by_category: sites_by_category.into_iter().collect(),
             title: pages.title.as_deref().map(shorten),
+            follows_pause: self.muted_since.is_some(),
             sites_measured: evaluation.sites_measured,
             has_problem: evaluation.problem.is_some(),
             is_stale: evaluation.is_stale,

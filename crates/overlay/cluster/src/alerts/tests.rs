@@ -261,6 +261,7 @@ fn after_a_pause_one_notification_has_what_fires_and_the_ends_of_what_was_announ
     leader.evaluate(&rows(["b", "c"]), 10);
     leader.evaluate(&rows(["b", "c"]), 11);
     assert_eq!(leader.alert.outbox[0].instances[0].id, id);
+    assert!(leader.alert.outbox[0].overview.follows_pause);
     assert_eq!(leader.deliver(), ["+b +c -a =2"]);
 }
 
@@ -329,6 +330,12 @@ fn a_new_webhook_hears_of_undelivered_ends_and_of_all_that_fires() {
     leader.alert.redefine(rule, 3);
     leader.evaluate(&rows(["b", "c"]), 4);
     assert_eq!(leader.deliver(), ["-a =2", "+b +c =2"]);
+
+    leader.evaluate(&Evaluation::default(), 5);
+    leader.evaluate(&rows(["d"]), 6);
+    leader.alert.redefine(AlertRule { webhook: Some("http://127.0.0.3/".to_owned()), ..leader.alert.rule.clone() }, 7);
+    leader.evaluate(&rows(["d"]), 8);
+    assert_eq!(leader.deliver(), ["+d =1"], "the all-clear is outdated");
 }
 
 #[test]

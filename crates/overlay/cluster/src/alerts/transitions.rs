@@ -102,10 +102,8 @@ impl Alert {
         }
         next.truncate(ROWS_MAX + usize::from(evaluation.problem.is_some()));
 
-        if !is_paused {
-            self.muted_since = None;
-        }
-        if has_changed || !announced.is_empty() || self.muted_since != muted_before {
+        let muted_after = if is_paused { self.muted_since } else { None };
+        if has_changed || !announced.is_empty() || muted_after != muted_before {
             let firing = Vec::from_iter(next.iter().map(|sighting| sighting.instance.clone()));
             self.instances = super::within_limits(&firing);
             if muted_before.is_some() {
@@ -116,6 +114,7 @@ impl Alert {
                 self.trim_outbox();
             }
         }
+        self.muted_since = muted_after;
         let stored = BTreeSet::from_iter(self.instances.iter().map(|instance| &instance.id));
         for sighting in &mut next {
             sighting.is_stored = stored.contains(&sighting.instance.id);

@@ -112,6 +112,8 @@ impl Alerts {
                 return Err(invalid(format!("{table} has no site \"{name:.64}\"; see `overlay site {table}`")));
             }
         }
+        ids.sort();
+        ids.dedup();
         Ok(ids)
     }
 
