@@ -73,7 +73,7 @@ class Messages(unittest.TestCase):
         wait_until(lambda: accepted[-1]["status"] == "resolved", seconds=60)
         self.assertEqual([body["status"] for body in accepted], ["firing", "test", "resolved"])
         self.assertCountEqual([it["id"] for it in accepted[2]["instances"]], [it["id"] for it in began["instances"]])
-        self.assertRegex(accepted[2]["text"], r"^Air in our town has improved\n• Ended after .*: Library, PM2\.5\n")
+        self.assertRegex(accepted[2]["text"], r"^Air in our town is below US AQI 151, but may still be polluted\n• Ended after .*: Library, PM2\.5\n")
 
     def test_an_alert_for_one_site_announces_a_worse_category_and_waits_during_a_pause(self):
         node = self.node
@@ -95,7 +95,7 @@ class Messages(unittest.TestCase):
         self.assertEqual((len(headlines()), alerts(node)["smoke"]["undelivered"]), (2, 0))
         node.run("alert", "pause", "smoke", "--for", "2s")
         wait_until(lambda: len(headlines()) == 3)
-        self.assertEqual(headlines(), [f"The air is {name} at 1 site" for name in ["unhealthy", "very unhealthy", "hazardous"]])
+        self.assertEqual(headlines(), [f"smoke: the air is {name} at 1 site" for name in ["unhealthy", "very unhealthy", "hazardous"]])
         self.assertEqual(len({(it["id"], it["labels"]["site_id"]) for it in self.receiver.instances()}), 1)
         node.run("alert", "pause", "smoke", "--for", "1d")
         node.run("alert", "resume", "smoke")

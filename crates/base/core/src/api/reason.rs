@@ -279,7 +279,7 @@ reasons! {
     ResultChanged = "RESULT_CHANGED", FailedPrecondition, 412, "55000", FAILED;
     /// Nodes have different data for the same date.
     Conflict = "CONFLICT", FailedPrecondition, 409, "55000", FAILED;
-    /// A table was changed on both sides of a network split.
+    /// The sides of a network split are not merged yet.
     TableConflict = "TABLE_CONFLICT", FailedPrecondition, 409, "55000", FAILED,
         "the Leader merges the sides by itself; if this persists, start all nodes and run `overlay table resolve NAME`";
     /// A change cannot be undone, because later changes depend on it.

@@ -96,8 +96,8 @@ fn may_compact(membership: &Membership, job: &CompactionJob, last_final: &mut Ar
         membership.placement().is_held_by_all(id, placed)
             && (!is_final || placed.len() >= membership.placement().replicas_required(&placed[0]))
     };
-    // Reconciling the sides of a split drops older versions and can end in a conflict, so compaction must not be the
-    // only change of its side.
+    // A table that changed on both sides of a split must be merged, so compaction must not be the only change of its
+    // side.
     let has_written = last_final.current_version(&job.table).is_none_or(|last| last.number != current.number);
     membership.is_leader()
         && membership.check_majority().is_ok()

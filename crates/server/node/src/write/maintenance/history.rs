@@ -72,7 +72,7 @@ pub async fn expire_histories(writer: Arc<TableWriter>) -> Infallible {
             skipped -= 1;
             continue;
         }
-        // Otherwise this could be the only change of its side of a split, and cause a conflict.
+        // Otherwise this could be the only change of its side of a split, and force a merge.
         if !membership.catalog().is_final() {
             continue;
         }
