@@ -186,6 +186,8 @@ def test_restored_copy_is_silent_until_it_takes_over(request, tmp_path, receiver
     receiver.status = 200
 
     with new_node() as copy:
+        copy.run("alert", "add", "smoke", "--sql", "SELECT 1 WHERE false")
+        copy.run("alert", "remove", "smoke")
         copy.run("restore", backup, message="overlay restore --take-over")
         wait_until(lambda: health(copy) == (200, "degraded", ["restored"]))
         for command, code in (["alert", "list"], 0), (["doctor"], 0), (["notify", "test"], 1):

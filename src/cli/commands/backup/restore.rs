@@ -127,9 +127,12 @@ pub fn run(global: &GlobalArgs, arguments: &RestoreArgs) -> Result<Exit, CliErro
         let had_schedule = schedules.count() > 0;
         snapshot.tables.retain(|table| table.object::<Held>().is_none());
         if !arguments.take_over {
-            // A cluster that has removed an object is not a copy of the one that had it.
-            let known = client.list_with_tombstones().await.map_err(to_cli_error(client))?;
-            let created = snapshot.tables.iter().filter(|table| known.iter().all(|(name, _)| *name != table.name));
+            let known = BTreeMap::from_iter(client.list_with_tombstones().await.map_err(to_cli_error(client))?);
+            // A cluster that has removed the very object of the backup is the original.
+            let created = snapshot.tables.iter().filter(|table| match known.get(&table.name) {
+                Some(entry) => entry.current().is_none() && !entry.clock.includes(&table.last_change.0),
+                None => true,
+            });
             take_over::hold(client, created).await?;
         }
         let is_empty = snapshot.tables.is_empty();
