@@ -1,12 +1,8 @@
-//! Checks that links are up in both directions. Each end dials the other, so one direction can fail alone, for example
-//! because of a firewall or a wrong address in one host's configuration.
-
-use std::collections::BTreeSet;
+//! Checks that links are up in both directions. One can fail alone, for example because one host's configuration has
+//! the address of another node.
 
 use overlay_config::Config;
 use overlay_core::NodeId;
-use overlay_core::api::status::MemberStatus;
-use overlay_core::ids::join_ids;
 
 use super::finding::Finding;
 use super::probe::{Probe, is_gone, status_of};
@@ -41,20 +37,6 @@ pub fn check_links(config: &Config, probes: &[Probe]) -> Vec<Finding> {
             .push(Finding::ok(format!("not checked, because one end is not running: {}", unchecked_links.join(" "))));
     }
     findings
-}
-
-/// Warns about members that are reachable over links but have been suspected of failure for longer than a live node
-/// needs to refute the suspicion. This indicates that the failure detector's UDP pings are blocked.
-pub fn check_udp_blocked(config: &Config, probes: &[Probe]) -> Option<Finding> {
-    let is_long_suspect = |member: &&MemberStatus| {
-        member.state == "ready"
-            && member.liveness == "suspect"
-            && member.liveness_ms > 2 * config.membership.down_after_ms
-    };
-    let members = probes.iter().filter_map(Probe::status).flat_map(|status| &status.members);
-    let ids: BTreeSet<&NodeId> = members.filter(is_long_suspect).map(|member| &member.process_id).collect();
-    let hint = "open their ports for UDP as well as TCP; otherwise a busy node may be declared dead";
-    (!ids.is_empty()).then(|| Finding::warning(format!("UDP probes do not reach {}", join_ids(ids, " ")), hint))
 }
 
 fn one_way_finding(config: &Config, probes: &[Probe], from: &NodeId, to: &NodeId) -> Finding {

@@ -92,7 +92,6 @@ fn run_checks(global_args: &GlobalArgs, report: &mut DoctorReport) -> Result<(),
     report.add("ports", local_host::check_ports(&target, &local_ids, &probes));
     let mut node_findings = nodes::check_configured_nodes(&target, &probes, &flag);
     node_findings.extend(nodes::check_joined_nodes(&target, &probes, &flag));
-    node_findings.extend(links::check_udp_blocked(&target.config, &probes));
     report.add("nodes", node_findings);
     report.add("health", runtime.block_on(problems::check(&target, &probes)));
     let fault_warning = faults::active_faults(&target.config).map(|faults| {

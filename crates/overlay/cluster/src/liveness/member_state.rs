@@ -1,7 +1,7 @@
 //! Derives the state of a member from two independent sources: SWIM probes and the link graph.
 //!
-//! Invariant: a member is down only if both sources indicate a failure. A member that is too busy to serve requests, or
-//! whose datagrams are blocked by a firewall, is therefore not declared down.
+//! Invariant: a member is suspect or down only if both sources indicate a failure. A member that is too busy to serve
+//! requests, or whose datagrams are blocked by a firewall, is therefore alive.
 
 use super::ProbeVerdict;
 
@@ -66,9 +66,9 @@ impl Liveness {
             (Some(ProbeVerdict::Alive), true) => (Alive, "responds to probes"),
             (Some(ProbeVerdict::Alive), false) if evidence.is_new => (Joining, "not reachable over links yet"),
             (Some(ProbeVerdict::Alive), false) => (Alive, "responds to probes but is not reachable over links"),
-            (Some(ProbeVerdict::Suspect), _) => (Suspect, "missed a probe"),
+            (Some(ProbeVerdict::Suspect), false) => (Suspect, "missed a probe"),
             (Some(ProbeVerdict::Down), _) | (None, false) if evidence.is_draining => (Left, "announced its shutdown"),
-            (Some(ProbeVerdict::Down), true) => (Suspect, "reachable over links but does not respond to UDP probes"),
+            (Some(_), true) => (Alive, "reachable over links but does not respond to UDP probes"),
             (Some(ProbeVerdict::Down), false) => (Down, "does not respond to probes and is not reachable over links"),
             (None, true) => (Joining, "announced itself but has not been probed yet"),
             (None, false) if evidence.is_new => return Liveness::NO_CONTACT,
