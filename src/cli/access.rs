@@ -7,6 +7,7 @@ use overlay_client::Client;
 use overlay_transport::cluster_key::ClusterKey;
 use overlay_transport::connector::{SharedConnector, Tcp};
 use overlay_transport::credential::{Credential, TOKEN_PREFIX};
+use overlay_transport::detour::DirectFirst;
 use overlay_transport::tls::{DirectoryClient, TlsClient};
 
 use super::error::{CliError, Exit};
@@ -43,6 +44,12 @@ impl ClusterAccess {
             CliError::new(Exit::USAGE, message).hint("use the line that `overlay cluster token create` printed")
         })?;
         Ok(ClusterAccess { connector, credential })
+    }
+
+    /// Lets the member at `relay` relay the connections to members that this host cannot dial.
+    pub fn through(&self, relay: &str) -> ClusterAccess {
+        let connector = DirectFirst::through(Arc::clone(&self.connector), relay.to_owned(), self.credential.clone());
+        ClusterAccess { connector: Arc::new(connector), credential: self.credential.clone() }
     }
 
     /// Returns a client that tries `addresses` in order. Call it within the runtime that drives its connections.

@@ -145,7 +145,19 @@ impl Target {
         }
         let mut access = self.access()?;
         access.connector = UnixSocketFirst::with_fallback(access.connector, &self.config.state_dir);
-        Ok(access.client(&addresses))
+        Ok(self.through_local_node(access).client(&addresses))
+    }
+
+    /// Lets a node that runs on this host, if there is one, relay the connections to those that the host cannot dial.
+    fn through_local_node(&self, access: ClusterAccess) -> ClusterAccess {
+        if self.config.is_on_loopback() {
+            return access;
+        }
+        let running = self.config.processes.keys().find(|id| state_dir::is_locked(&self.config, id));
+        match running.and_then(|id| state_dir::local_address(&self.config, id)) {
+            Some(address) => access.through(&address),
+            None => access,
+        }
     }
 
     /// Fails if the node's address now belongs to another program, whose responses would be mistaken for the node's.
@@ -160,7 +172,7 @@ impl Target {
 
     /// Returns a client for the node at `address`.
     pub fn client_for(&self, address: &str) -> Result<Client, CliError> {
-        Ok(self.access()?.client(&[address]))
+        Ok(self.through_local_node(self.access()?).client(&[address]))
     }
 
     /// Returns a client for starting and stopping a node of this host. It presents the cluster key, whatever token the

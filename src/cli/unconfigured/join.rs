@@ -100,6 +100,7 @@ pub fn join(arguments: &NodeArgs, invitation: Option<&str>) -> Result<(Config, N
             host: address.host.clone(),
             port: address.port,
             token: Some(secret.to_owned()),
+            contact: None,
         };
         let response = runtime.block_on(request_join_with_retry(&peers, application, &access, must_share_key));
         let (record, key) = match (response, &previous) {
@@ -179,7 +180,7 @@ async fn request_join_with_retry(
 }
 
 /// Finds the Leader through the first peer that responds, and sends it the join request. If the Leader is unavailable,
-/// a restarted member sends the request to that peer instead.
+/// a restarted member sends the request to that peer instead, and a new node lets that peer relay it.
 async fn request_join(
     peers: &[String],
     application: &JoinApplication,
@@ -208,19 +209,24 @@ async fn request_join(
         check_key(&client).await.map(|()| (status, client))
     };
     let ((status, responder), _) = select_ok(peers.iter().map(|peer| probe(peer).boxed_local())).await?;
-    let join = async |client: &Client| {
-        let result = timeout(JOIN_TIMEOUT, client.node().members().join(application.clone())).await;
+    let join = async |client: &Client, contact| {
+        let application = JoinApplication { contact, ..application.clone() };
+        let result = timeout(JOIN_TIMEOUT, client.node().members().join(application)).await;
         result.unwrap_or_else(|_| Err(Failure::new(Reason::Timeout, format!("{} did not respond", client.address()))))
     };
-    let Some(status) = status else { return Ok((join(&responder).await?, responder.address().to_owned())) };
+    let Some(status) = status else { return Ok((join(&responder, None).await?, responder.address().to_owned())) };
     let leader = status.members.iter().find(|member| member.process_id == status.leader);
     let leader_address = leader.map(|leader| &leader.announced_address).filter(|address| !address.is_empty());
     let acceptance = match leader_address.map(|address| access.client(&[address])) {
-        Some(leader) if check_key(&leader).await.is_ok() => match join(&leader).await {
-            Err(failure) if application.id.is_some() && is_transient(&failure) => join(&responder).await,
+        Some(leader) if check_key(&leader).await.is_ok() => match join(&leader, None).await {
+            Err(failure) if application.id.is_some() && is_transient(&failure) => join(&responder, None).await,
+            Err(failure) if failure.reason.is_none() && status.process_id != status.leader => {
+                let relayed = access.through(responder.address()).client(&[leader.address()]);
+                join(&relayed, Some(status.process_id.clone())).await
+            }
             result => result,
         },
-        _ => join(&responder).await,
+        _ => join(&responder, None).await,
     };
     Ok((acceptance?, status.leader.to_string()))
 }

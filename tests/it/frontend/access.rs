@@ -281,8 +281,16 @@ async fn pages_of_other_sites_cannot_run_statements() {
 async fn try_token(address: &str, token: &str) -> Option<Reason> {
     let team = Some("none".into());
     let token = Some(token.to_owned());
-    let offer =
-        JoinApplication { id: None, admitted_ms: 0, name: None, team, host: "127.0.0.1".into(), port: 1, token };
+    let offer = JoinApplication {
+        id: None,
+        admitted_ms: 0,
+        name: None,
+        team,
+        host: "127.0.0.1".into(),
+        port: 1,
+        token,
+        contact: None,
+    };
     Client::new(address).node().members().join(offer).await.expect_err("there is no such team").reason
 }
 

@@ -41,6 +41,7 @@ async fn join_at(cluster: &mut Cluster, leader: &str, team: Option<&str>, name: 
         host: "127.0.0.1".into(),
         port: free_address.port(),
         token: None,
+        contact: None,
     };
     let welcome = cluster.client_of(leader).node().members().join(offer).await.expect("the join is accepted");
     let process = ProcessConfig {

@@ -321,6 +321,7 @@ impl WriteSimulation {
             host: "n".into(),
             port: PORT,
             token: None,
+            contact: None,
         };
         // A failed attempt may have been admitted. If N gave up, it would remain a member that never responds.
         let acceptance = loop {

@@ -319,6 +319,17 @@ impl Membership {
         self.lock().neighbors.links.entry(peer.clone()).or_default();
     }
 
+    /// Returns whether this node has a link to `peer`, even if it is down.
+    pub fn has_neighbor(&self, peer: &NodeId) -> bool {
+        self.lock().neighbors.links.contains_key(peer)
+    }
+
+    /// Returns whether a neighbour has recently sent announcements or a heartbeat.
+    pub fn is_called_by(&self, neighbor: &NodeId) -> bool {
+        let now = (self.clock)();
+        self.lock().neighbors.links.get(neighbor).is_some_and(|entry| entry.has_called_recently(now))
+    }
+
     /// Removes a link that is not in the configuration.
     pub fn remove_neighbor(&self, peer: &NodeId) {
         self.lock().neighbors.links.remove(peer);

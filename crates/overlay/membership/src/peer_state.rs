@@ -1,8 +1,11 @@
-//! Read-only queries about other members: liveness and contact with the Leader.
+//! Read-only queries about other members: liveness, routes and contact with the Leader.
+
+use std::collections::BTreeSet;
 
 use overlay_cluster::routing::Graph;
 use overlay_cluster::routing::adoption::LeaderContact;
 use overlay_cluster::routing::announcements::{Announcements, NodeState};
+use overlay_cluster::routing::path::shortest;
 use overlay_config::join_host_port;
 use overlay_core::NodeId;
 
@@ -63,6 +66,23 @@ impl Membership {
         let is_reachable =
             |node: &&NodeId| *node == peer || **node == self.me || reachable_without_peer.contains(*node);
         topology.succession().into_iter().find(is_reachable) != Some(peer)
+    }
+
+    /// Returns the member that is dialled at `address`, or has announced it. Members in separate private networks can
+    /// have the same address; the Leader is then preferred.
+    pub fn member_at(&self, address: &str) -> Option<NodeId> {
+        let has_address = |id: &&NodeId| {
+            self.dial_address(id).is_some_and(|own| own == address)
+                || self.lock().announcements.get(id).is_some_and(|announcement| *announcement.address == *address)
+        };
+        let leader = self.leader().id;
+        [&leader].into_iter().chain(self.topology().members.keys()).find(has_address).cloned()
+    }
+
+    /// Returns the neighbour with which the shortest path to another member begins, if live links lead there.
+    pub fn next_hop(&self, member: &NodeId) -> Option<NodeId> {
+        let graph = self.lock().announcements.graph();
+        shortest(&graph, &self.me, member, &|_| false, &BTreeSet::new())?.next_after(&self.me).cloned()
     }
 
     /// Returns the highest incarnation ever seen for a node.

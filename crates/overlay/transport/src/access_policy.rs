@@ -115,6 +115,15 @@ pub const GRPC_METHODS: &[(&str, Permission)] = &[
     ("/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo", Public),
 ];
 
+/// The paths that [upgrade](crate::upgrade) a connection. They are checked and refused like gRPC methods.
+pub const UPGRADES: &[(&str, Permission)] = &[
+    (REVERSE_PATH, Peer),
+    // The destination checks each call. Without authentication, it takes the caller for a host of the cluster.
+    (RELAY_PATH, Read),
+];
+pub const REVERSE_PATH: &str = "/link/reverse";
+pub const RELAY_PATH: &str = "/link/relay";
+
 /// HTTP routes, by request path. A row applies to every request method. `{name}` matches one path segment, and a
 /// final `{*rest}` any number.
 pub const HTTP_ROUTES: &[(&str, Permission)] = &[
@@ -253,6 +262,7 @@ const TABLE_SCOPED_PATHS: &[&str] = &[
     "/api/v1/report/{name}",
     "/api/v1/session",
     "/api/v1/status",
+    RELAY_PATH,
 ];
 
 /// The paths of readers that an upload needs too. Their handlers show no rows to an append token, which is denied all
@@ -262,6 +272,7 @@ const UPLOAD_PATHS: &[&str] = &[
     "/overlay.v1.Tables/ListTables",
     "/arrow.flight.protocol.FlightService/Handshake",
     "/arrow.flight.protocol.FlightService/DoPut",
+    RELAY_PATH,
 ];
 
 /// The kind of API that a path belongs to.
@@ -274,7 +285,7 @@ pub enum ApiKind {
 /// Looks up a request path. Returns `None` if the path is not listed and must be rejected.
 pub fn lookup(path: &str) -> Option<(ApiKind, Permission)> {
     let find = |table: &[(&str, Permission)]| table.iter().find(|row| matches(row.0, path)).map(|row| row.1);
-    let method = find(GRPC_METHODS).map(|permission| (ApiKind::Grpc, permission));
+    let method = find(GRPC_METHODS).or_else(|| find(UPGRADES)).map(|permission| (ApiKind::Grpc, permission));
     method.or_else(|| find(HTTP_ROUTES).map(|permission| (ApiKind::Http, permission)))
 }
 

@@ -26,8 +26,10 @@ use futures::task::AtomicWaker;
 use overlay_core::memory;
 use overlay_core::moment::Moment;
 use parking_lot::Mutex;
+use tokio::sync::oneshot;
 
 use crate::MESSAGE_BYTES_MAX;
+use crate::connector::Connection;
 use crate::received_writes::ConnectionWrites;
 use crate::response_buffers::{ResponseBuffers, SplitMessage, TRACKED_BYTES_MIN};
 use crate::visitor_budget::VisitorBudget;
@@ -81,6 +83,8 @@ pub struct ConnectionState {
     is_evicted: AtomicBool,
     waker: AtomicWaker,
     writes: ConnectionWrites,
+    /// Receives the connection when the server drops it after an [upgrade](crate::upgrade).
+    successor: Mutex<Option<oneshot::Sender<Connection>>>,
 }
 
 impl ConnectionState {
@@ -229,6 +233,10 @@ impl ConnectionLease {
 
     pub(crate) fn writes(&self) -> &ConnectionWrites {
         &self.0.connection.writes
+    }
+
+    pub(crate) fn successor(&self) -> &Mutex<Option<oneshot::Sender<Connection>>> {
+        &self.0.connection.successor
     }
 
     /// Makes the connection a visitor. Call it once, before any charge.

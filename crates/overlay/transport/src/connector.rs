@@ -1,5 +1,6 @@
 //! Byte-stream connections for gRPC. The same transport runs over TCP, an in-process pipe or a simulated network.
 
+use std::fmt;
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, SocketAddr};
 use std::pin::{Pin, pin};
@@ -109,21 +110,38 @@ impl Connection {
     }
 
     /// Sets a callback that runs whenever data arrives.
-    pub fn with_read_callback(self, on_read: impl Fn() + Send + 'static) -> Connection {
-        Connection { on_read: Some(Box::new(on_read)), ..self }
+    pub fn with_read_callback(mut self, on_read: impl Fn() + Send + 'static) -> Connection {
+        self.on_read = Some(Box::new(on_read));
+        self
     }
 
     /// Sets a callback that runs if an incoming connection ends without a request that the HTTP server could parse.
-    pub fn with_no_request_callback(self, callback: impl Fn() + Send + 'static) -> Connection {
-        let guard = self.caller.lease.clone().map(|lease| NoRequestGuard { lease, callback: Box::new(callback) });
-        Connection { _no_request: guard, ..self }
+    pub fn with_no_request_callback(mut self, callback: impl Fn() + Send + 'static) -> Connection {
+        self._no_request =
+            self.caller.lease.clone().map(|lease| NoRequestGuard { lease, callback: Box::new(callback) });
+        self
     }
 
     /// Records the caller's address and the connection's lease.
     pub fn with_caller(self, address: SocketAddr, lease: ConnectionLease) -> Connection {
-        let host = Some(address.ip());
-        let port = address.port();
-        Connection { caller: Caller { host, port, lease: Some(lease), is_over_unix_socket: false }, ..self }
+        let mut connection = self.with_remote_address(address);
+        connection.caller.lease = Some(lease);
+        connection
+    }
+
+    /// Records the address of the other end. That of an outgoing connection is its caller's once it is reversed.
+    pub fn with_remote_address(mut self, address: SocketAddr) -> Connection {
+        self.caller.host = Some(address.ip());
+        self.caller.port = address.port();
+        self
+    }
+
+    /// Takes an incoming connection out of the connection limiter, so that this node can make calls on it.
+    pub fn into_outgoing(mut self) -> Connection {
+        if let Some(lease) = self.caller.lease.take() {
+            lease.release_slot();
+        }
+        self
     }
 
     /// Returns the remote end of an incoming connection.
@@ -205,6 +223,23 @@ impl Connection {
             _ => self.bytes_since_yield = 0,
         }
         result
+    }
+}
+
+impl Drop for Connection {
+    /// Keeps the connection open if it has been [upgraded](crate::upgrade).
+    fn drop(&mut self) {
+        let successor = self.caller.lease.as_ref().and_then(|lease| lease.successor().lock().take());
+        if let Some(successor) = successor {
+            // Without a receiver, the connection closes after all.
+            let _ = successor.send(std::mem::replace(self, Connection::new(tokio::io::empty())));
+        }
+    }
+}
+
+impl fmt::Debug for Connection {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Connection").field("host", &self.caller.host).finish_non_exhaustive()
     }
 }
 
@@ -306,7 +341,8 @@ impl Connector for Tcp {
         Box::pin(async move {
             let stream = dial(&address).await?;
             configure_socket(&stream)?;
-            Ok(Connection::new(stream))
+            let remote_address = stream.peer_addr()?;
+            Ok(Connection::new(stream).with_remote_address(remote_address))
         })
     }
 }

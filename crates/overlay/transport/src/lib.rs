@@ -8,6 +8,7 @@
 //! | Protocol | [`wire`] (generated), `convert`, `grpc_status`, `codec`, `chunk_batch`, [`chunk_message`] |
 //! | Services and clients | [`services`], [`node_connection`], [`tables`], [`objects`], [`devices`], [`members`] |
 //! | Connections | [`connector`], [`listener`], [`tls`], [`public_tls`], [`channel`], [`unix_sockets`], [`datagrams`], `coalescing` |
+//! | Nodes that cannot be dialled | [`detour`], [`upgrade`] |
 //! | Access control | [`access_policy`], [`access_control`], [`principal`], [`public_hosts`], `cross_site` |
 //! | Credentials | [`credential`], [`cluster_key`], [`authentication`] |
 //! | Limits | [`connection_limiter`], `call_tracking`, `request_buffers`, `response_buffers` |
@@ -44,6 +45,7 @@ pub mod convert;
 pub mod credential;
 mod cross_site;
 pub mod datagrams;
+pub mod detour;
 pub mod devices;
 pub mod fault_injection;
 pub mod grpc_status;
@@ -66,6 +68,7 @@ pub mod statement_outcome;
 pub mod tables;
 pub mod tls;
 pub mod unix_sockets;
+pub mod upgrade;
 mod visitor_budget;
 pub mod x509;
 

@@ -8,7 +8,7 @@
 //! If descriptors run out anyway, `accept` fails immediately on every attempt, so retries are delayed.
 
 use std::io::{self, ErrorKind};
-use std::net::{Ipv6Addr, SocketAddr};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -20,6 +20,7 @@ use overlay_host::os;
 use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream, lookup_host};
+use tokio::sync::mpsc;
 use tokio::time::{Sleep, sleep};
 
 use crate::coalescing::CoalescingStream;
@@ -148,6 +149,16 @@ pub fn admit_connections<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
     limiter: Arc<ConnectionLimiter>,
 ) -> Incoming {
     admit(accepted, limiter, |stream, _| http_connection(stream))
+}
+
+/// Admits outgoing connections that have been [reversed](crate::upgrade), as if their other ends had dialled.
+pub fn admit_reversed(mut reversed: mpsc::Receiver<Connection>, limiter: Arc<ConnectionLimiter>) -> Incoming {
+    let accepted = stream::poll_fn(move |cx| reversed.poll_recv(cx)).map(|connection| {
+        // Only TCP has addresses. A Unix socket counts as loopback.
+        let host = connection.caller().host.unwrap_or(Ipv4Addr::LOCALHOST.into());
+        Ok((connection, SocketAddr::new(host, 0)))
+    });
+    admit_connections(accepted, limiter)
 }
 
 fn admit<S: Send + 'static>(

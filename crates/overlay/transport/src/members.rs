@@ -120,6 +120,7 @@ impl Members for MemberAdapter {
             host: request.host,
             port,
             token: needs_token.then_some(request.token),
+            contact: Wire::from_wire(request.contact).map_err(to_status)?,
         };
         let acceptance = self.0.join(application).await.map_err(to_status)?;
         Principal::of(&extensions).audit(&format!("admit the node {}", acceptance.id));
@@ -219,6 +220,7 @@ impl MemberConnection {
             team: application.team.into_wire(),
             host: application.host,
             port: u32::from(application.port),
+            contact: application.contact.into_wire(),
         };
         Wire::from_wire(self.client.clone().join(request).await.map_err(to_failure)?.into_inner())
     }

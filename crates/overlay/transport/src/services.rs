@@ -349,6 +349,8 @@ pub struct JoinApplication {
     pub port: u16,
     /// The join token. At the Leader, `None` means that the caller is authorised without one.
     pub token: Option<String>,
+    /// The member to which the node must be linked, because it cannot dial the Leader.
+    pub contact: Option<NodeId>,
 }
 
 /// The response to an accepted [`JoinApplication`].

@@ -113,11 +113,12 @@ impl Connector for TlsClient {
             let name = server_name(address.rsplit_once(':').map_or(&address, |(host, _)| host))?;
             let socket = dial(&address).await?;
             configure_socket(&socket)?;
+            let remote_address = socket.peer_addr()?;
             let handshake = connector.connect(name, BufReader::with_capacity(READ_BUFFER_BYTES, socket)).await;
             let mut stream =
                 handshake.map_err(|error| io::Error::other(format!("the TLS handshake failed: {error}")))?;
             stream.get_mut().1.set_buffer_limit(Some(WRITE_BUFFER_BYTES));
-            Ok(Connection::new(stream))
+            Ok(Connection::new(stream).with_remote_address(remote_address))
         })
     }
 

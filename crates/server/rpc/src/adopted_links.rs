@@ -1,7 +1,7 @@
 //! Manages links that are not in the configuration: links to nodes that joined later, links adopted on the advice of
 //! [`overlay_cluster::routing::adoption`], and links accepted from nodes that are cut off.
 //!
-//! A link consists of two connections, so each end runs a task that dials the other. The end that adopted the link
+//! A link consists of two connections, so each end runs a task that calls the other. The end that adopted the link
 //! decides when to close it. The task at the other end stops when it is rejected, or when the peer has been unreachable
 //! for long enough to count as down.
 
@@ -18,7 +18,8 @@ use overlay_transport::services::LinkKind;
 use parking_lot::Mutex;
 use tokio::task::AbortHandle;
 
-use crate::link_tasks::{Dialer, maintain_link};
+use crate::dialer::Dialer;
+use crate::link_tasks::maintain_link;
 use crate::peer_link::PeerLinks;
 
 /// How often a node checks whether it is cut off from the Leader.
@@ -77,8 +78,7 @@ impl AdoptedLinks {
         self.membership.add_neighbor(peer);
         let link = self.dialer.link(peer);
         self.links.insert(peer.clone(), link.clone());
-        let hello = self.dialer.hello(kind);
-        let link_task = maintain_link(Arc::clone(&self.membership), Arc::clone(&self.links), peer.clone(), link, hello);
+        let link_task = maintain_link(self.dialer.clone(), Arc::clone(&self.links), peer.clone(), link, kind);
         let this = Arc::downgrade(self);
         let peer_id = peer.clone();
         let task = tokio::spawn(async move {

@@ -144,13 +144,19 @@ async fn probe_node(target: &Target, id: &NodeId, local_ids: &[NodeId]) -> Probe
 }
 
 async fn probe_address(target: &Target, address: &str) -> ProbeOutcome {
-    // Try a plain connection first, because the OS error is more specific than the gRPC status.
-    if let Err(error) = dial(address).await {
-        return match error.kind() {
-            io::ErrorKind::ConnectionRefused => ProbeOutcome::ConnectionRefused,
-            _ => ProbeOutcome::Unreachable(error.to_string()),
-        };
+    let outcome = request_status(target, address).await;
+    if matches!(outcome, ProbeOutcome::Responded { .. }) {
+        return outcome;
     }
+    // The error of a plain connection is more specific than the gRPC status.
+    match dial(address).await {
+        Ok(_) => outcome,
+        Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => ProbeOutcome::ConnectionRefused,
+        Err(error) => ProbeOutcome::Unreachable(error.to_string()),
+    }
+}
+
+async fn request_status(target: &Target, address: &str) -> ProbeOutcome {
     let client = match target.client_for(address) {
         Ok(client) => client,
         Err(error) => return ProbeOutcome::Unreachable(error.to_single_line()),

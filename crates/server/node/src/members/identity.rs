@@ -11,7 +11,7 @@ use overlay_config::{Config, join_host_port};
 use overlay_core::NodeId;
 use overlay_core::api::reason::Reason;
 use overlay_membership::context::NodeContext;
-use overlay_rpc::link_tasks::Dialer;
+use overlay_rpc::dialer::Dialer;
 use overlay_rpc::peer_link::PeerLink;
 use overlay_transport::services::Hello;
 

@@ -15,7 +15,7 @@ use overlay_membership::context::NodeContext;
 use overlay_membership::key_rotation::KeyRotator;
 use overlay_membership::token_authority::confirm_on_leader;
 use overlay_rpc::adopted_links::AdoptedLinks;
-use overlay_rpc::link_tasks::Dialer;
+use overlay_rpc::dialer::Dialer;
 use overlay_runtime::key_file;
 use overlay_transport::cluster_key::KeyStep;
 use overlay_transport::services::{
@@ -68,6 +68,20 @@ impl MemberManager {
         self.node.membership.config().team_ranges().into_keys().min_by_key(|team| (member_count(team), team.clone()))
     }
 
+    /// Chooses the neighbours of a node: one that it has reached, and its team leader if that is alive.
+    ///
+    /// With a link to its team leader only, the node would be cut off whenever that fails, so it would be given no
+    /// replicas that must survive that failure.
+    fn neighbors_for(&self, team: &Team, contact: Option<NodeId>) -> Vec<NodeId> {
+        let membership = &self.node.membership;
+        let reached = contact.filter(|id| membership.is_alive(id)).unwrap_or_else(|| membership.me().clone());
+        let team_leader = &membership.config().initial_neighbor(team).id;
+        if *team_leader == reached || !membership.is_alive(team_leader) {
+            return vec![reached];
+        }
+        vec![reached, team_leader.clone()]
+    }
+
     /// Checks that a restarted node may have its id again.
     async fn check_rejoin(&self, id: &NodeId, admitted_ms: u64, has_key: bool) -> Result<(), Failure> {
         let membership = &self.node.membership;
@@ -83,7 +97,7 @@ impl MemberManager {
             JoinState::Configured => true,
             JoinState::Left => admitted_ms <= entry.admitted_ms,
             _ if admitted_ms < entry.admitted_ms => true,
-            _ if !is_id_in_use(&self.dialer.link(id), hello).await => false,
+            _ if !is_id_in_use(&self.dialer.member(id), hello).await => false,
             _ if admitted_ms > entry.admitted_ms => true,
             _ => {
                 let message = format!(
@@ -155,7 +169,7 @@ impl MemberService for MemberManager {
     }
 
     async fn join(&self, application: JoinApplication) -> Result<JoinAcceptance, Failure> {
-        let JoinApplication { id, admitted_ms, name, team, host, port, token } = application;
+        let JoinApplication { id, admitted_ms, name, team, host, port, token, contact } = application;
         if id.is_none() || token.is_some() {
             self.node.ensure_synchronized_leader("members are added and removed").await?;
         }
@@ -217,13 +231,7 @@ impl MemberService for MemberManager {
         if let Some(token) = token {
             self.key_rotator.tokens.redeem(&token)?;
         }
-        let team_leader = &config.initial_neighbor(&team).id;
-        // Always link the new node to this Leader. With a link to its team leader only, it would be cut off whenever
-        // the team leader fails, so it would be given no replicas that must survive that failure. Link it to the team
-        // leader too, if that node is alive.
-        let mut neighbors = vec![membership.me().clone()];
-        neighbors
-            .extend((team_leader != membership.me() && membership.is_alive(team_leader)).then(|| team_leader.clone()));
+        let neighbors = self.neighbors_for(&team, contact.filter(|contact| *contact != id));
         // A restart does not cancel a handover.
         let state =
             previous_entry.filter(|_| is_rejoining).map_or(JoinState::Member, |previous_entry| previous_entry.state);

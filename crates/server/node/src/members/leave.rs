@@ -26,7 +26,7 @@ use overlay_core::plural::{agree, plural};
 use overlay_core::{NodeId, PartitionId, Team};
 use overlay_membership::Membership;
 use overlay_membership::context::NodeContext;
-use overlay_rpc::link_tasks::Dialer;
+use overlay_rpc::dialer::Dialer;
 use overlay_transport::services::{Hello, LeaveOutcome};
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -212,7 +212,9 @@ impl DepartureManager {
     /// Has a running member record its removal, unless its entry has changed since `version`.
     async fn confirm_removal(&self, id: &NodeId, version: u64) -> Result<(), Failure> {
         let membership = &self.node.membership;
-        let Err(failure) = self.dialer.link(id).confirm_removal(id, version, CALL_TIMEOUT).await else { return Ok(()) };
+        let Err(failure) = self.dialer.member(id).confirm_removal(id, version, CALL_TIMEOUT).await else {
+            return Ok(());
+        };
         // The member stops once it has left, possibly through a concurrent request.
         if membership.joined_nodes().has_state(id, JoinState::Left) {
             return Ok(());
@@ -228,7 +230,7 @@ impl DepartureManager {
         if id == self.node.me() {
             return Some(self.data.iter().flat_map(|data| data.replicas().ids()).collect());
         }
-        let link = self.dialer.link(id);
+        let link = self.dialer.member(id);
         // Another node may have taken over the address of a dead one. To check, send a handshake under the member's own
         // id: the member rejects it, and the rejection names the node that responded.
         let rejection = link.hello(Hello { nonce: 0, ..self.dialer.hello_as(id) }, CALL_TIMEOUT).await.err()?;

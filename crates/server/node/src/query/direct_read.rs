@@ -22,7 +22,7 @@ use overlay_host::os;
 use overlay_membership::context::ScanGuard;
 use overlay_planner::plan_cache::RowSelection;
 use overlay_planner::session::Query;
-use overlay_rpc::link_tasks::Dialer;
+use overlay_rpc::dialer::Dialer;
 use overlay_scheduler::fairness::Cost;
 use overlay_scheduler::meter::Usage;
 use overlay_scheduler::share::{Flow, Share};
@@ -196,7 +196,7 @@ impl Read {
         }
         let link = {
             let _io = self.runner.runtimes.for_connections().enter();
-            dialer.link(&membership.leader().id)
+            dialer.member(&membership.leader().id)
         };
         if let Err(error) = link.charge(&self.share, usage, CHARGE_TIMEOUT).await {
             tracing::warn!(%error, team = %self.share.flow, "cannot report the cost of a direct read to the Leader");

@@ -89,7 +89,7 @@ impl Node {
 
         let plan_runtime =
             environment.threads.plan_runtime(thread_budget(config)).map_err(|error| startup_error(&error))?;
-        let links = Links::new(&foundation);
+        let (links, main_port) = Links::new(&foundation, sockets.main);
         let (queues, new_queues) = Queues::new();
         let queues = Arc::new(queues);
         let runner = Arc::new(queries::runner(&foundation, &links, &queues, &plan_runtime)?);
@@ -97,9 +97,9 @@ impl Node {
         let services = Services::new(&foundation, &links, &runner, &tables, &notifier);
 
         let mut tasks = Tasks::new();
-        let access = servers::access_control(&foundation, sockets.main.number);
-        let limiter = Arc::clone(&sockets.main.limiter);
-        let health = servers::serve(&mut tasks, &foundation, sockets.main, services.endpoints, &access).await?;
+        let access = servers::access_control(&foundation, &links, main_port.number);
+        let limiter = Arc::clone(&main_port.limiter);
+        let health = servers::serve(&mut tasks, &foundation, main_port, services.endpoints, &access).await?;
         tasks.spawn(services.join_tokens.watch().map(|never| match never {}));
         servers::spawn_tls_tasks(&mut tasks, &foundation);
         links.start_probing(&mut tasks, &foundation, sockets.gossip);

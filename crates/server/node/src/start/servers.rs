@@ -14,6 +14,7 @@ use overlay_transport::authentication::Authenticator;
 
 use super::Tasks;
 use super::foundation::Foundation;
+use super::links::Links;
 use super::services::Endpoints;
 use crate::air::service::subscriptions;
 use crate::certificates::Watcher;
@@ -21,13 +22,13 @@ use crate::ports::Port;
 use crate::{NodeError, ports};
 
 /// Builds the access control of a node whose main port has the number `port_number`.
-pub fn access_control(foundation: &Foundation, port_number: u16) -> Arc<AccessControl> {
+pub fn access_control(foundation: &Foundation, links: &Links, port_number: u16) -> Arc<AccessControl> {
     let Foundation { config, process, environment, key, tls, node, .. } = foundation;
     let authenticator = Authenticator {
         tokens: node.membership.tokens().table(),
         authority: Arc::new(LeaderAuthority {
             node: Arc::clone(node),
-            connector: Arc::clone(&environment.connector),
+            connector: Arc::clone(&links.connector),
             key: key.clone(),
         }),
         unix_time: os::unix_time,

@@ -7,7 +7,7 @@ use overlay_config::HttpPort;
 use overlay_frontend::{Devices, HttpServices, Imports};
 use overlay_membership::join_tokens::JoinTokens;
 use overlay_membership::key_rotation::KeyRotator;
-use overlay_rpc::link_tasks::Dialer;
+use overlay_rpc::relay;
 use overlay_runtime::log_stream::LogStreams;
 use overlay_transport::services::ClientServices;
 
@@ -79,7 +79,7 @@ impl Services {
     ) -> Services {
         let Foundation { config, process, environment, key, tls, node, data, .. } = foundation;
         let Tables { writer, live, .. } = tables;
-        let connector = &environment.connector;
+        let connector = &links.connector;
         let tracer =
             Tracer { node: Arc::clone(node), links: Arc::clone(&links.peers), store: Arc::clone(&runner.relay.store) };
         let peers = peer_api(links, runner, tables, tracer.clone());
@@ -110,7 +110,7 @@ impl Services {
         let forwarder = QueryForwarder::new(Arc::clone(node), Arc::clone(connector), key.clone());
         let any_node = Arc::new(client_api(Some(forwarder)));
         let join_tokens = Arc::new(JoinTokens::new(Arc::clone(node)));
-        let members = Arc::new(member_manager(foundation, &links.dialer, &join_tokens));
+        let members = Arc::new(member_manager(foundation, links, &join_tokens));
         let departures = Arc::clone(&members.departures);
         let importer: Imports =
             Arc::new(Importer::new(Arc::clone(writer), Arc::clone(live), Arc::clone(connector), key.clone()));
@@ -200,7 +200,7 @@ impl Services {
         let direct_reads = Arc::new(DirectReads::new(Arc::clone(runner), links.dialer.clone()));
         let frontends = overlay_frontend::grpc_routes(&clients.any_node, &importer, direct_reads, tls.is_some())
             .merge(http_routes.clone());
-        let routes = frontends.merge(mesh::routes(&runner.mesh));
+        let routes = frontends.merge(mesh::routes(&runner.mesh)).merge(relay::routes(&links.dialer));
         let endpoints = Endpoints { peers, clients, routes, importer, device_routes, devices };
         Services { endpoints, http_routes, join_tokens, departures, alerts, jobs, status_view, log, operator }
     }
@@ -224,10 +224,10 @@ fn peer_api(links: &Links, runner: &Arc<QueryRunner>, tables: &Tables, tracer: T
     }
 }
 
-fn member_manager(foundation: &Foundation, dialer: &Dialer, tokens: &Arc<JoinTokens>) -> MemberManager {
-    let Foundation { environment, key, node, data, .. } = foundation;
-    let key_rotator =
-        KeyRotator { connector: Arc::clone(&environment.connector), key: key.clone(), tokens: Arc::clone(tokens) };
+fn member_manager(foundation: &Foundation, links: &Links, tokens: &Arc<JoinTokens>) -> MemberManager {
+    let Foundation { key, node, data, .. } = foundation;
+    let Links { dialer, connector, .. } = links;
+    let key_rotator = KeyRotator { connector: Arc::clone(connector), key: key.clone(), tokens: Arc::clone(tokens) };
     MemberManager {
         node: Arc::clone(node),
         key_rotator,

@@ -37,7 +37,7 @@ use overlay_core::api::failure::Failure;
 use overlay_core::api::query_id::QueryId;
 use overlay_core::api::reason::Reason;
 use overlay_engine::exchange::scan_relay::ScanRelay;
-use overlay_rpc::link_tasks::Dialer;
+use overlay_rpc::dialer::Dialer;
 use overlay_scheduler::cpu_pool::CpuPool;
 use parking_lot::Mutex;
 

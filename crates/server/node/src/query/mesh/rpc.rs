@@ -25,7 +25,7 @@ use overlay_engine::message::ZoneAccess;
 use overlay_rpc::convert_scan::{
     share_from_wire, share_to_wire, usage_from_wire, usage_to_wire, zone_scan_from_wire, zone_scan_to_wire,
 };
-use overlay_rpc::link_tasks::Dialer;
+use overlay_rpc::dialer::Dialer;
 use overlay_transport::channel::channel_with_window;
 use overlay_transport::cluster_key::ClusterKey;
 use overlay_transport::connector::Caller;

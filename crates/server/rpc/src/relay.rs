@@ -1,0 +1,166 @@
+//! Relays connections along the links, and accepts the spares of neighbours.
+//!
+//! Each node on the way opens a connection of its own to the next, and copies the bytes. The destination sees an ordinary
+//! connection from its neighbour, and checks the credential of each call.
+
+use std::io;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use axum::Router;
+use axum::extract::State;
+use axum::http::request::Parts;
+use axum::response::Response;
+use axum::routing::any;
+use futures::future::BoxFuture;
+use overlay_core::NodeId;
+use overlay_core::api::failure::Failure;
+use overlay_core::api::reason::Reason;
+use overlay_membership::Membership;
+use overlay_transport::access_policy::{RELAY_PATH, REVERSE_PATH};
+use overlay_transport::cluster_key::ClusterKey;
+use overlay_transport::connector::{Connection, Connector, SharedConnector};
+use overlay_transport::detour::{DirectFirst, SilentAddresses};
+use overlay_transport::grpc_status::to_status;
+use overlay_transport::upgrade::{RELAYS_MAX, Upgrade, UpgradeRequest};
+use parking_lot::Mutex;
+use tokio::io::copy_bidirectional_with_sizes;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use crate::dialer::Dialer;
+use crate::spares::{SpareConnector, Spares};
+
+/// The time within which a relay reaches the destination. The first node gives up sooner.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// The buffer of a relayed connection, in each direction.
+const BUFFER_BYTES: usize = 32 << 10;
+
+/// The ways in which this node reaches others. As a [`Connector`], it uses only spares and relays.
+#[derive(Clone)]
+pub(crate) struct Routes {
+    /// A channel may outlive its node, and must not keep the state directory locked.
+    membership: Weak<Membership>,
+    pub direct: SharedConnector,
+    pub key: ClusterKey,
+    spares: Arc<Spares>,
+    silent_addresses: SilentAddresses,
+}
+
+/// The first link on the way to a member.
+struct NextHop {
+    neighbor: NodeId,
+    address: String,
+    is_destination: bool,
+}
+
+impl Routes {
+    pub fn new(membership: &Arc<Membership>, direct: SharedConnector, key: ClusterKey) -> Routes {
+        let membership = Arc::downgrade(membership);
+        Routes { membership, direct, key, spares: Arc::default(), silent_addresses: SilentAddresses::default() }
+    }
+
+    /// Returns a connector that falls back from `direct` to the spares of `neighbor`.
+    pub fn or_spare(&self, direct: SharedConnector, neighbor: &NodeId) -> SharedConnector {
+        let spares = SpareConnector { spares: Arc::clone(&self.spares), neighbor: neighbor.clone() };
+        Arc::new(DirectFirst::new(direct, Arc::new(spares), self.silent_addresses.clone()))
+    }
+
+    /// Returns a connector that falls back from `direct` to the links.
+    pub fn or_relayed(&self, direct: SharedConnector) -> SharedConnector {
+        Arc::new(DirectFirst::new(direct, Arc::new(self.clone()), self.silent_addresses.clone()))
+    }
+
+    fn next_hop(&self, address: &str) -> io::Result<NextHop> {
+        let no_route = || io::Error::other(format!("no links lead to a member at {address:.100}"));
+        // On one machine every node can be dialled, and a relay would make another user's call look like the owner's.
+        let membership = self.membership.upgrade().filter(|it| !it.config().is_on_loopback()).ok_or_else(no_route)?;
+        let destination = membership.member_at(address).ok_or_else(no_route)?;
+        let neighbor = membership.next_hop(&destination).ok_or_else(no_route)?;
+        let address = membership.dial_address(&neighbor).ok_or_else(no_route)?;
+        Ok(NextHop { is_destination: neighbor == destination, neighbor, address })
+    }
+
+    /// Connects to the member at `address` by way of `hop`, through at most `relays` further nodes.
+    async fn connect_through(&self, hop: NextHop, address: String, relays: u8) -> io::Result<Connection> {
+        let connection = self.or_spare(Arc::clone(&self.direct), &hop.neighbor).connect(hop.address).await?;
+        if hop.is_destination {
+            return Ok(connection);
+        }
+        Upgrade::Relay { address, relays }.request(connection, &self.key.clone().into()).await
+    }
+}
+
+impl Connector for Routes {
+    fn connect(&self, address: String) -> BoxFuture<'static, io::Result<Connection>> {
+        let routes = self.clone();
+        Box::pin(async move {
+            let hop = routes.next_hop(&address)?;
+            if hop.is_destination {
+                return routes.spares.take(&hop.neighbor).await;
+            }
+            routes.connect_through(hop, address, RELAYS_MAX).await
+        })
+    }
+}
+
+/// Serves the upgrades of connections.
+struct Upgrades {
+    routes: Routes,
+    /// One for each upgraded connection, which the connection limiter bounds. They end with the server.
+    tasks: Mutex<JoinSet<()>>,
+}
+
+/// Returns the routes that reverse and relay connections.
+pub fn routes(dialer: &Dialer) -> Router {
+    let upgrades = Arc::new(Upgrades { routes: dialer.routes.clone(), tasks: Mutex::default() });
+    Router::new().route(REVERSE_PATH, any(serve)).route(RELAY_PATH, any(serve)).with_state(upgrades)
+}
+
+async fn serve(State(upgrades): State<Arc<Upgrades>>, head: Parts) -> Response {
+    let outcome = async {
+        let request = UpgradeRequest::parse(&head)?;
+        match &request.upgrade {
+            Upgrade::Reverse { from } => Ok(upgrades.accept_spare(&request, from.clone())),
+            Upgrade::Relay { address, relays } => upgrades.relay(&request, address, *relays).await,
+        }
+    };
+    outcome.await.unwrap_or_else(|failure| to_status(failure).into_http())
+}
+
+impl Upgrades {
+    fn accept_spare(&self, request: &UpgradeRequest, from: NodeId) -> Response {
+        let (response, connection) = request.accept();
+        let routes = self.routes.clone();
+        self.spawn(async move {
+            let Ok(connection) = connection.await else { return };
+            let Some(membership) = routes.membership.upgrade() else { return };
+            routes.spares.insert(from, connection.into_outgoing(), |id| membership.has_neighbor(id));
+        });
+        response
+    }
+
+    async fn relay(&self, request: &UpgradeRequest, address: &str, relays: u8) -> Result<Response, Failure> {
+        let connect = async {
+            let hop = self.routes.next_hop(address)?;
+            timeout(CONNECT_TIMEOUT, self.routes.connect_through(hop, address.to_owned(), relays - 1)).await?
+        };
+        let mut outgoing = connect.await.map_err(|error: io::Error| Failure::new(Reason::NoLink, format!("cannot relay the connection: {error}")))?;
+        let (response, incoming) = request.accept();
+        // The limiter closes idle connections first.
+        let call = request.lease.begin_call();
+        self.spawn(async move {
+            let _call = call;
+            let Ok(mut incoming) = incoming.await else { return };
+            // Both ends notice a failure, because their connections close.
+            let _ = copy_bidirectional_with_sizes(&mut incoming, &mut outgoing, BUFFER_BYTES, BUFFER_BYTES).await;
+        });
+        Ok(response)
+    }
+
+    fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        let mut tasks = self.tasks.lock();
+        while tasks.try_join_next().is_some() {}
+        tasks.spawn(task);
+    }
+}
