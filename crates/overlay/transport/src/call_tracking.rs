@@ -19,6 +19,7 @@ use tonic::codegen::{Service, http};
 use crate::access_policy;
 use crate::connection_limiter::{CallGuard, ConnectionLease, ConnectionState, VisitorCharge};
 use crate::connector::Caller;
+use crate::interleaving::Flow;
 use crate::received_writes::{PendingWrite, ReceivedWrites};
 use crate::request_buffers::{RequestBody, UploadSwitch};
 use crate::response_buffers::SplitMessage;
@@ -55,7 +56,9 @@ where
             set_connection_close(&mut rejection);
             return async move { Ok(rejection) }.boxed();
         }
-        let lease = request.extensions().get::<Caller>().and_then(|caller| caller.lease.clone());
+        let caller = request.extensions().get::<Caller>();
+        let is_remote = caller.is_some_and(Caller::is_remote);
+        let lease = caller.and_then(|caller| caller.lease.clone());
         let call = lease.as_ref().map(ConnectionLease::begin_call);
         let is_write = !is_grpc && access_policy::is_write(request.method(), request.uri());
         if let Some(lease) = &lease {
@@ -73,8 +76,14 @@ where
             Body::new(if is_grpc { body } else { body.lingering() })
         }));
         let handler = async move {
-            let mut response =
-                pending_response.await?.map(|body| TrackedBody { body, is_grpc, lease, message: None, _call: call });
+            let mut response = pending_response.await?;
+            if is_remote
+                && let Some(lease) = &lease
+                && let Some(flow) = response.extensions_mut().remove::<Flow>()
+            {
+                response = response.map(|body| lease.interleaver().interleave(flow, body));
+            }
+            let mut response = response.map(|body| TrackedBody { body, is_grpc, lease, message: None, _call: call });
             if is_http1 && response.extensions().get::<KeepAlive>().is_none() {
                 set_connection_close(&mut response);
             }

@@ -30,6 +30,7 @@ use tokio::sync::oneshot;
 
 use crate::MESSAGE_BYTES_MAX;
 use crate::connector::Connection;
+use crate::interleaving::Interleaver;
 use crate::received_writes::ConnectionWrites;
 use crate::response_buffers::{ResponseBuffers, SplitMessage, TRACKED_BYTES_MIN};
 use crate::visitor_budget::VisitorBudget;
@@ -83,6 +84,7 @@ pub struct ConnectionState {
     is_evicted: AtomicBool,
     waker: AtomicWaker,
     writes: ConnectionWrites,
+    interleaver: Arc<Interleaver>,
     /// Receives the connection when the server drops it after an [upgrade](crate::upgrade).
     successor: Mutex<Option<oneshot::Sender<Connection>>>,
 }
@@ -235,6 +237,10 @@ impl ConnectionLease {
         &self.0.connection.writes
     }
 
+    pub(crate) fn interleaver(&self) -> &Arc<Interleaver> {
+        &self.0.connection.interleaver
+    }
+
     pub(crate) fn successor(&self) -> &Mutex<Option<oneshot::Sender<Connection>>> {
         &self.0.connection.successor
     }
@@ -268,6 +274,10 @@ impl ConnectionLease {
         charge
     }
 
+    pub(crate) fn is_neighbor(&self) -> bool {
+        self.0.connection.is_neighbor.load(Ordering::Relaxed)
+    }
+
     /// Marks this as a neighbor's connection, which is never evicted.
     pub fn mark_neighbor(&self) {
         self.0.connection.is_neighbor.store(true, Ordering::Relaxed);
@@ -298,7 +308,7 @@ impl ConnectionLease {
     /// Splits a response message into fragments that are tracked until they are dropped. Returns `None` for small
     /// messages and for neighbors, which are not tracked.
     pub fn track_response(&self, message: &Bytes) -> Option<SplitMessage<ConnectionState>> {
-        let is_tracked = message.len() >= TRACKED_BYTES_MIN && !self.0.connection.is_neighbor.load(Ordering::Relaxed);
+        let is_tracked = message.len() >= TRACKED_BYTES_MIN && !self.is_neighbor();
         is_tracked.then(|| self.0.limiter.responses.lock().track(&self.0.connection, self.0.host, message.clone()))
     }
 

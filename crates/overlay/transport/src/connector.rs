@@ -18,6 +18,7 @@ use tokio::net::{TcpStream, lookup_host};
 use tonic::transport::server::Connected;
 
 use crate::connection_limiter::ConnectionLease;
+use crate::interleaving::UNSENT_BYTES_MAX;
 
 /// The number of bytes that a connection may transfer before it yields to other tasks on its thread.
 ///
@@ -88,6 +89,13 @@ pub struct Caller {
     pub port: u16,
     pub lease: Option<ConnectionLease>,
     pub is_over_unix_socket: bool,
+}
+
+impl Caller {
+    /// Returns whether the connection comes over a network.
+    pub fn is_remote(&self) -> bool {
+        self.host.is_some_and(|host| !host.to_canonical().is_loopback())
+    }
 }
 
 trait Duplex: AsyncRead + AsyncWrite + Send {}
@@ -339,9 +347,7 @@ pub struct Tcp;
 impl Connector for Tcp {
     fn connect(&self, address: String) -> BoxFuture<'static, io::Result<Connection>> {
         Box::pin(async move {
-            let stream = dial(&address).await?;
-            configure_socket(&stream)?;
-            let remote_address = stream.peer_addr()?;
+            let (stream, remote_address) = dial_node(&address).await?;
             Ok(Connection::new(stream).with_remote_address(remote_address))
         })
     }
@@ -360,6 +366,28 @@ pub async fn dial(address: &str) -> io::Result<TcpStream> {
     Err(last_error)
 }
 
+/// Dials a node, and returns the configured socket with the node's IP address.
+pub(super) async fn dial_node(address: &str) -> io::Result<(TcpStream, SocketAddr)> {
+    let stream = dial(address).await?;
+    configure_socket(&stream)?;
+    // This end serves the scans if the connection is reversed.
+    shorten_send_queue(&stream);
+    let remote_address = stream.peer_addr()?;
+    Ok((stream, remote_address))
+}
+
+/// Limits the unsent bytes of a connection that leaves the host; see [`crate::interleaving`].
+pub(super) fn shorten_send_queue(stream: &TcpStream) {
+    if !is_loopback(stream) {
+        os::limit_unsent_bytes(stream, UNSENT_BYTES_MAX);
+    }
+}
+
+fn is_loopback(stream: &TcpStream) -> bool {
+    // A connection that was reset has no peer, but may still hold a complete write.
+    stream.peer_addr().is_ok_and(|peer| peer.ip().to_canonical().is_loopback())
+}
+
 /// Sets the socket options that both ends use.
 pub(super) fn configure_socket(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
@@ -367,8 +395,7 @@ pub(super) fn configure_socket(stream: &TcpStream) -> io::Result<()> {
     // HTTP/2 has its own keepalive, but HTTP/1 needs this to detect a dead peer. If it cannot be set, TCP still detects
     // that eventually.
     let _ = socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE_IDLE).with_interval(KEEPALIVE_INTERVAL));
-    // A connection that was reset has no peer, but may still hold a complete write.
-    if stream.peer_addr().is_ok_and(|peer| peer.ip().to_canonical().is_loopback()) {
+    if is_loopback(stream) {
         // Linux doubles the requested size, up to its own limit. On failure, the system defaults apply.
         let _ = socket.set_send_buffer_size(LOOPBACK_BUFFER_BYTES / 2);
         let _ = socket.set_recv_buffer_size(LOOPBACK_BUFFER_BYTES / 2);

@@ -7,7 +7,7 @@
 //! |---|---|
 //! | Protocol | [`wire`] (generated), `convert`, `grpc_status`, `codec`, `chunk_batch`, [`chunk_message`] |
 //! | Services and clients | [`services`], [`node_connection`], [`tables`], [`objects`], [`devices`], [`members`] |
-//! | Connections | [`connector`], [`listener`], [`tls`], [`public_tls`], [`channel`], [`unix_sockets`], [`datagrams`], `coalescing` |
+//! | Connections | [`connector`], [`listener`], [`tls`], [`public_tls`], [`channel`], [`unix_sockets`], [`datagrams`], `coalescing`, [`interleaving`] |
 //! | Nodes that cannot be dialled | [`detour`], [`upgrade`] |
 //! | Access control | [`access_policy`], [`access_control`], [`principal`], [`public_hosts`], `cross_site` |
 //! | Credentials | [`credential`], [`cluster_key`], [`authentication`] |
@@ -49,6 +49,7 @@ pub mod detour;
 pub mod devices;
 pub mod fault_injection;
 pub mod grpc_status;
+pub mod interleaving;
 pub mod lines;
 pub mod listener;
 pub mod members;

@@ -15,7 +15,7 @@ use tokio::runtime::Handle;
 use tokio::time::timeout;
 
 use crate::connection_limiter::{ConnectionLease, VisitorCharge};
-use crate::connector::LOOPBACK_BUFFER_BYTES;
+use crate::connector::{LOOPBACK_BUFFER_BYTES, shorten_send_queue};
 
 /// The charges for a silent connection: its socket and task, and with TLS also the session and its read buffer.
 pub(crate) const PLAIN_CONNECTION_BYTES: usize = 24 << 10;
@@ -42,6 +42,7 @@ pub(crate) struct MeteredSocket {
     output_bytes: usize,
     is_blocked: bool,
     has_small_buffer: bool,
+    is_link: bool,
 }
 
 impl MeteredSocket {
@@ -57,6 +58,7 @@ impl MeteredSocket {
             output_bytes: 0,
             is_blocked: false,
             has_small_buffer: false,
+            is_link: false,
         }
     }
 
@@ -76,7 +78,12 @@ impl MeteredSocket {
     }
 
     /// Shrinks the send buffer before a visitor's first large output, and enlarges it when the visitor has signed in.
+    /// Shortens its queue when the connection becomes a link.
     fn size_send_buffer(&mut self, next_bytes: usize) {
+        if !self.is_link && self.lease.is_neighbor() {
+            self.is_link = true;
+            shorten_send_queue(self.stream());
+        }
         let is_large = self.has_small_buffer || self.output_bytes + next_bytes > SMALL_OUTPUT_BYTES;
         let needs_small_buffer = is_large && self.lease.is_visitor();
         if needs_small_buffer != self.has_small_buffer {

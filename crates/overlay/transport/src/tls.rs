@@ -29,7 +29,7 @@ use tokio_rustls::{Accept, TlsAcceptor, TlsConnector};
 
 use crate::FRAME_BYTES_MAX;
 use crate::connection_limiter::ConnectionLimiter;
-use crate::connector::{Connection, Connector, Incoming, configure_socket, dial};
+use crate::connector::{Connection, Connector, Incoming, dial_node};
 use crate::listener::{Listener, bind, tcp_incoming};
 use crate::metered_socket::TLS_CONNECTION_BYTES;
 use crate::public_tls::{PublicName, extend_config};
@@ -111,9 +111,7 @@ impl Connector for TlsClient {
         let connector = TlsConnector::from(Arc::clone(&self.config));
         Box::pin(async move {
             let name = server_name(address.rsplit_once(':').map_or(&address, |(host, _)| host))?;
-            let socket = dial(&address).await?;
-            configure_socket(&socket)?;
-            let remote_address = socket.peer_addr()?;
+            let (socket, remote_address) = dial_node(&address).await?;
             let handshake = connector.connect(name, BufReader::with_capacity(READ_BUFFER_BYTES, socket)).await;
             let mut stream =
                 handshake.map_err(|error| io::Error::other(format!("the TLS handshake failed: {error}")))?;

@@ -29,6 +29,7 @@ use overlay_transport::convert::query::{batch_to_wire, chunk_to_wire, parse_quer
 use overlay_transport::convert::replica::replica_fragment_to_wire;
 use overlay_transport::convert::snapshot::json_to_wire;
 use overlay_transport::grpc_status::to_status;
+use overlay_transport::interleaving::Flow;
 use overlay_transport::node_connection::LEADER_ONLY_HEADER;
 use overlay_transport::principal::Principal;
 use overlay_transport::services::{ClientService, ClientServices, HelloResponse};
@@ -179,6 +180,13 @@ fn respond<W, T: Wire<W>>(outcome: Result<T, Failure>) -> Result<Response<W>, St
     outcome.map(|value| Response::new(value.into_wire())).map_err(to_status)
 }
 
+/// Returns a response that shares its connection with others as `flow`.
+fn large_response<T>(flow: Flow, replies: WireStream<T>) -> Response<WireStream<T>> {
+    let mut response = Response::new(replies);
+    response.extensions_mut().insert(flow);
+    response
+}
+
 /// Exposes a [`PeerService`] as the generated gRPC service.
 struct PeerServiceAdapter(Arc<dyn PeerService>);
 
@@ -201,9 +209,10 @@ impl Peer for PeerServiceAdapter {
 
     async fn scan(&self, request: Request<wire::ScanRequest>) -> Result<Response<Self::ScanStream>, Status> {
         let request = scan_request_from_wire(request.into_inner()).map_err(to_status)?;
+        let flow = Flow::Scans { team: request.team.clone(), weight: request.weight };
         let messages = self.0.scan(request).map_err(to_status)?;
         let replies = coalesce(messages).map(|message| Ok(scan_message_to_wire(message)));
-        Ok(Response::new(replies.boxed()))
+        Ok(large_response(flow, replies.boxed()))
     }
 
     async fn trace(&self, request: Request<wire::TraceRequest>) -> Result<Response<wire::TraceHop>, Status> {
@@ -217,7 +226,8 @@ impl Peer for PeerServiceAdapter {
         request: Request<wire::FetchRequest>,
     ) -> Result<Response<Self::FetchPartitionStream>, Status> {
         let fragments = self.0.fetch(parse(request)?).await.map_err(to_status)?;
-        Ok(Response::new(fragments.map(|fragment| fragment.map(replica_fragment_to_wire).map_err(to_status)).boxed()))
+        let replies = fragments.map(|fragment| fragment.map(replica_fragment_to_wire).map_err(to_status));
+        Ok(large_response(Flow::Replicas, replies.boxed()))
     }
 
     async fn list_partitions(

@@ -30,8 +30,8 @@ use super::quarantine;
 use super::uploads::Uploads;
 use crate::configured::local_datasets::HostData;
 
-/// The fragment size: a few milliseconds on a fast link, and one second at 2 Mbit/s.
-const FRAGMENT_BYTES: usize = 256 << 10;
+/// The fragment size. One must arrive within its timeout while the transfer yields to queries on a link of 1 Mbit/s.
+const FRAGMENT_BYTES: usize = 64 << 10;
 /// The timeout for one fragment. The first also includes reading the file or parsing a day of CSV.
 const FRAGMENT_TIMEOUT: Duration = Duration::from_secs(20);
 /// Replaces [`FRAGMENT_TIMEOUT`] once a link of the path is down, so that a transfer which merely delays heartbeats

@@ -4,6 +4,11 @@ use std::net::{IpAddr, SocketAddr};
 
 pub use super::unix::*;
 
+pub fn limit_unsent_bytes(stream: &tokio::net::TcpStream, bytes: u32) {
+    // On failure, the queue is only longer.
+    let _ = socket2::SockRef::from(stream).set_tcp_notsent_lowat(bytes);
+}
+
 pub fn is_connection_from_same_user(from: SocketAddr, port: u16) -> bool {
     let tables = ["/proc/net/tcp", "/proc/net/tcp6"].map(|path| std::fs::read_to_string(path).unwrap_or_default());
     connection_owner(&tables.concat(), from, port) == Some(rustix::process::geteuid().as_raw())

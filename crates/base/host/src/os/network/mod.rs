@@ -10,7 +10,7 @@ mod unix;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 
-use tokio::net::TcpSocket;
+use tokio::net::{TcpSocket, TcpStream};
 
 /// The likely cause and the remedy if binding a port fails with `PermissionDenied`.
 pub const FORBIDDEN_PORT_HINT: &str = system::FORBIDDEN_PORT_HINT;
@@ -23,6 +23,12 @@ pub fn tcp_socket(address: SocketAddr) -> io::Result<TcpSocket> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
     system::configure_tcp_socket(&socket, address)?;
     Ok(socket)
+}
+
+/// Makes writes wait while the kernel holds more than `bytes` that it has not sent (`TCP_NOTSENT_LOWAT`). Data in flight
+/// does not count, so the throughput is unchanged. Only Linux supports this here.
+pub fn limit_unsent_bytes(stream: &TcpStream, bytes: u32) {
+    system::limit_unsent_bytes(stream, bytes);
 }
 
 /// Receives the next datagram, truncated to fit `buffer`, and returns its length. Earlier datagrams that could not be

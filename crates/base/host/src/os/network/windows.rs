@@ -56,6 +56,8 @@ pub async fn receive_datagram(socket: &UdpSocket, buffer: &mut [u8]) -> io::Resu
     }
 }
 
+pub fn limit_unsent_bytes(_stream: &tokio::net::TcpStream, _bytes: u32) {}
+
 pub fn is_connection_from_same_user(_from: SocketAddr, _port: u16) -> bool {
     false
 }
