@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use fastrand::Rng;
 use overlay_cluster::routing::assignment::{Branch, NodeView, assign, split};
+use overlay_cluster::routing::cost::ScanSize;
 use overlay_cluster::routing::forwarding::{STRATEGIES, contract};
 use overlay_cluster::routing::{FailedPaths, Forwarding, LiveLoads, Load, ScanOrder, Snapshot};
 use overlay_core::moment::Moment;
@@ -213,7 +214,16 @@ impl<'a> Cluster<'a> {
         for (node, view) in &mut self.snapshot.nodes {
             view.load = self.loads.load(node, self.cores[node].idle_load(), self.now);
         }
-        let orders = assign(&self.snapshot, partitions, self.strategy, true, number, &FailedPaths::default()).orders;
+        let orders = assign(
+            &self.snapshot,
+            partitions,
+            self.strategy,
+            true,
+            number,
+            &FailedPaths::default(),
+            ScanSize::default(),
+        )
+        .orders;
         for order in &orders {
             self.loads.record_assignment(order.path.destination(), order.partitions.len() as u32, self.now);
         }

@@ -16,6 +16,7 @@ use datafusion::physical_expr::expressions::{Column, binary, lit};
 use fastrand::Rng;
 use futures::StreamExt;
 use overlay_cluster::routing::assignment::{FailedPaths, assign};
+use overlay_cluster::routing::cost::ScanSize;
 use overlay_core::api::query_id::QueryId;
 use overlay_core::{NodeInstance, PartitionId};
 use overlay_engine::aggregation::merge::{FinalAggregate, GroupMerger};
@@ -193,7 +194,8 @@ async fn read_naively(cluster: &SimulatedCluster) -> Vec<i64> {
     let mut pending: Vec<PartitionId> = cluster.rows.keys().copied().collect();
     let mut failed_paths = FailedPaths::default();
     for attempt in 0..3 {
-        let assignment = assign(&cluster.snapshot, &pending, &*cluster.forwarding, true, 1, &failed_paths);
+        let assignment =
+            assign(&cluster.snapshot, &pending, &*cluster.forwarding, true, 1, &failed_paths, ScanSize::default());
         failed_paths.record(&assignment.orders);
         let request = ScanRequest {
             query: QueryId(1),

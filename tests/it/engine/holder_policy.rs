@@ -10,6 +10,7 @@ use datafusion::physical_expr::expressions::{CastExpr, IsNullExpr};
 use datafusion::prelude::SessionContext;
 use futures::StreamExt;
 use overlay_cluster::routing::assignment::{FailedPaths, assign};
+use overlay_cluster::routing::cost::ScanSize;
 use overlay_cluster::routing::forwarding;
 use overlay_core::NodeInstance;
 use overlay_core::api::query_id::QueryId;
@@ -68,8 +69,16 @@ async fn run_scan(node: &SingleNodeFixture, scan: ZoneScan) -> (usize, String) {
         time_left: HOUR,
         hops: Vec::new(),
         leader: NodeInstance { id: node.relay.node_id.clone(), incarnation: 1 },
-        orders: assign(&node.cluster_view.snapshot(), &partition_ids, &*forwarding, false, 0, &FailedPaths::default())
-            .orders,
+        orders: assign(
+            &node.cluster_view.snapshot(),
+            &partition_ids,
+            &*forwarding,
+            false,
+            0,
+            &FailedPaths::default(),
+            ScanSize::default(),
+        )
+        .orders,
         zones: [].into(),
         branch_concurrency: 1,
         scan: Arc::new(scan),

@@ -13,6 +13,7 @@ use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt};
 use overlay_cluster::routing::assignment::{FailedPaths, NodeView, ScanOrder, Snapshot, assign};
+use overlay_cluster::routing::cost::ScanSize;
 use overlay_cluster::routing::forwarding::{self, Forwarding};
 use overlay_cluster::routing::{Graph, Load, TableId};
 use overlay_core::api::query_id::QueryId;
@@ -360,8 +361,15 @@ impl SimulatedCluster {
     /// Chooses the link to cut, preferring one that the first attempt uses.
     fn choose_cut(&self, rng: &mut Rng) {
         let partitions: Vec<PartitionId> = self.rows.keys().copied().collect();
-        let first_assignment =
-            assign(&self.snapshot, &partitions, &*self.forwarding, self.asynchronous, 1, &FailedPaths::default());
+        let first_assignment = assign(
+            &self.snapshot,
+            &partitions,
+            &*self.forwarding,
+            self.asynchronous,
+            1,
+            &FailedPaths::default(),
+            ScanSize::default(),
+        );
         let used_links: BTreeSet<Link> = first_assignment
             .orders
             .iter()

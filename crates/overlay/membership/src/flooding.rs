@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use overlay_cluster::routing::{Announcement, Announcements};
+use overlay_cluster::routing::cost::LinkMeter;
+use overlay_cluster::routing::{Announcement, Announcements, LinkCost};
 use overlay_core::NodeId;
 use overlay_core::api::reason::Reason;
 use overlay_core::moment::Moment;
@@ -44,6 +45,7 @@ struct Neighbor {
     last_call_at: Option<Moment>,
     /// The round-trip time, as a moving average over about the last four calls.
     round_trip: Option<Duration>,
+    meter: LinkMeter,
     /// The nonce of the process that responded last.
     process_nonce: Option<u64>,
     is_over_unix_socket: bool,
@@ -171,6 +173,7 @@ impl NeighborTable {
         entry.last_success_at = Some(now);
         entry.process_nonce = Some(response.nonce);
         entry.round_trip = Some(entry.round_trip.map_or(elapsed, |average| (average * 3 + elapsed) / 4));
+        entry.meter.record_round_trip(elapsed, now);
         entry
             .sent_list_digests
             .extend(outgoing.origins.iter().filter_map(|(origin, list)| Some((origin.clone(), (*list)?))));
@@ -233,6 +236,17 @@ impl NeighborTable {
 
     pub(crate) fn is_over_unix_socket(&self, neighbor: &NodeId) -> bool {
         self.links.get(neighbor).is_some_and(|entry| entry.is_over_unix_socket)
+    }
+
+    /// Returns the cost of each of `links` that leaves the host.
+    pub(crate) fn costs(&self, links: &[NodeId]) -> BTreeMap<NodeId, LinkCost> {
+        let mut costs = BTreeMap::new();
+        for (id, entry) in self.links.iter().filter(|(id, _)| links.contains(id)) {
+            if !entry.is_over_unix_socket {
+                costs.insert(id.clone(), entry.meter.cost().at_least_lan());
+            }
+        }
+        costs
     }
 
     fn round_trips(&self, now: Moment) -> Vec<(NodeId, Duration)> {
@@ -384,6 +398,14 @@ impl Membership {
         // Waiting for the next tick would delay a failover by up to a second.
         if went_down || (is_down && *neighbor == self.leader().id) {
             self.announce_self();
+        }
+    }
+
+    /// Records the time in which this node has sent a megabyte to a neighbour.
+    pub fn record_transfer(&self, neighbor: &NodeId, per_mb: Duration) {
+        let now = (self.clock)();
+        if let Some(entry) = self.lock().neighbors.links.get_mut(neighbor) {
+            entry.meter.record_transfer(per_mb, now);
         }
     }
 

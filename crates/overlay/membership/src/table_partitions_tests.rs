@@ -60,6 +60,7 @@ fn announce(node: &str, partition_ids: &str) -> Announcement {
         pinned_partitions: Arc::default(),
         nonce: 0,
         socket_links: Vec::new(),
+        link_costs: Default::default(),
         gossip_port: None,
         load: Load::default(),
         placement: None,

@@ -20,6 +20,7 @@ use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::task::Context;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::task::AtomicWaker;
@@ -239,6 +240,11 @@ impl ConnectionLease {
 
     pub(crate) fn interleaver(&self) -> &Arc<Interleaver> {
         &self.0.connection.interleaver
+    }
+
+    /// Returns the time that a million bytes of large responses have taken since the last result, if enough were sent.
+    pub fn measure_transfer(&self) -> Option<Duration> {
+        self.interleaver().measure()
     }
 
     pub(crate) fn successor(&self) -> &Mutex<Option<oneshot::Sender<Connection>>> {

@@ -39,6 +39,11 @@ const UNSENT_PIECES_MAX: usize = 2;
 /// Replicas get this fraction of the heaviest team's share. It is not less, because writes wait for replicas too.
 const REPLICA_DIVISOR: usize = 4;
 
+/// The least that a measurement of the rate covers. Buffers take about 100 kB at once.
+const MEASURED_BYTES_MIN: usize = 512 << 10;
+/// A longer pause between two pieces means that their readers have stalled, and is not measured.
+const PAUSE_MAX: Duration = Duration::from_secs(2);
+
 /// The party for which a large response is sent. A handler puts it into the extensions of that response.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Flow {
@@ -62,6 +67,11 @@ struct State {
     /// The bytes sent in this period and in the one before.
     period_bytes: usize,
     previous_bytes: usize,
+    /// The time at which the backlog began, or at which its last piece was sent.
+    progress_at: Option<Instant>,
+    /// The time with a backlog since the last measurement, and the bytes that were sent in it.
+    busy_time: Duration,
+    busy_bytes: usize,
 }
 
 impl Flow {
@@ -77,6 +87,9 @@ impl Interleaver {
     /// Counts a new piece of `flow`, and returns its greatest size in bytes.
     fn begin_piece(&self, flow: &Flow) -> usize {
         let mut state = self.0.lock();
+        if state.unsent.is_empty() {
+            state.progress_at = Some(Instant::now());
+        }
         let unsent = state.unsent.entry(flow.clone()).or_default();
         *unsent += 1;
         let streams = unsent.div_ceil(UNSENT_PIECES_MAX);
@@ -96,11 +109,28 @@ impl Interleaver {
             Some(unsent) if *unsent > 1 => *unsent -= 1,
             _ => drop(state.unsent.remove(flow)),
         }
-        if state.period_start.is_none_or(|start| start.elapsed() >= PERIOD) {
-            state.period_start = Some(Instant::now());
+        let now = Instant::now();
+        if let Some(before) = state.progress_at.replace(now)
+            && now - before < PAUSE_MAX
+        {
+            state.busy_time += now - before;
+            state.busy_bytes = state.busy_bytes.saturating_add(bytes);
+        }
+        if state.period_start.is_none_or(|start| now - start >= PERIOD) {
+            state.period_start = Some(now);
             state.previous_bytes = std::mem::take(&mut state.period_bytes);
         }
         state.period_bytes = state.period_bytes.saturating_add(bytes);
+    }
+
+    /// Returns the time that a million bytes have taken since the last measurement, if enough have been sent.
+    pub fn measure(&self) -> Option<Duration> {
+        let mut state = self.0.lock();
+        if state.busy_bytes < MEASURED_BYTES_MIN {
+            return None;
+        }
+        let megabytes = std::mem::take(&mut state.busy_bytes) as f64 / 1e6;
+        Some(std::mem::take(&mut state.busy_time).div_f64(megabytes))
     }
 
     /// Returns `body` in pieces.
@@ -210,9 +240,8 @@ mod tests {
     }
 
     /// Connects to a server whose path `/small` has a short response. `/replicas` and `/WEIGHT` have endless ones.
-    async fn connect(bytes_per_s: usize) -> SendRequest<Body> {
+    async fn connect(bytes_per_s: usize, interleaver: Arc<Interleaver>) -> SendRequest<Body> {
         let (client, server) = slow_link(bytes_per_s);
-        let interleaver = Arc::new(Interleaver::default());
         let service = service_fn(move |request: Request<Incoming>| {
             let endless = futures::stream::repeat(Bytes::from(vec![0; 1 << 20])).map(Ok::<_, Infallible>);
             let endless = Body::new(axum::body::Body::from_stream(endless));
@@ -260,7 +289,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn small_response_does_not_wait_for_large_ones() {
         for bytes_per_s in [125_000, 1_250_000, 12_500_000] {
-            let sender = connect(bytes_per_s).await;
+            let sender = connect(bytes_per_s, Arc::default()).await;
             let large = ["1", "1", "2", "replicas"].map(|path| tokio::spawn(read_for(sender.clone(), path, 4)));
             for _ in 0..5 {
                 sleep(Duration::from_millis(300)).await;
@@ -276,7 +305,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn teams_share_by_weight_and_replicas_yield() {
-        let sender = connect(1_250_000).await;
+        let sender = connect(1_250_000, Arc::default()).await;
         let paths = ["2", "replicas", "replicas", "1", "1", "1", "1", "1", "1"];
         let bytes = futures::future::join_all(paths.map(|path| read_for(sender.clone(), path, 10))).await;
         let share_of = |streams: &[usize]| streams.iter().sum::<usize>() as f64 / bytes[0] as f64;
@@ -285,8 +314,21 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn measures_the_rate_without_the_idle_time() {
+        let interleaver = Arc::new(Interleaver::default());
+        let sender = connect(1_000_000, Arc::clone(&interleaver)).await;
+        assert_eq!(interleaver.measure(), None);
+        for _ in 0..2 {
+            read_for(sender.clone(), "1", 1).await;
+            sleep(Duration::from_secs(1)).await;
+        }
+        let seconds = interleaver.measure().unwrap().as_secs_f64();
+        assert!((0.8..1.2).contains(&seconds), "{seconds}");
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn stalled_reader_leaves_the_link_to_others() {
-        let sender = connect(1_250_000).await;
+        let sender = connect(1_250_000, Arc::default()).await;
         let _stalled = get(sender.clone(), "1000").await;
         sleep(Duration::from_secs(5)).await;
         let bytes = read_for(sender.clone(), "1", 2).await;

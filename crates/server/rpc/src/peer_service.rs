@@ -1,5 +1,7 @@
 //! The service that a node offers to its neighbours.
 
+use std::time::Duration;
+
 use futures::future::BoxFuture;
 use overlay_cluster::routing::trace::{TraceHop, TraceRequest};
 use overlay_core::api::failure::Failure;
@@ -18,8 +20,9 @@ pub trait PeerService: Send + Sync + 'static {
     /// Accepts or rejects a neighbour's link handshake.
     fn hello(&self, hello: Hello) -> BoxFuture<'_, Result<HelloResponse, Failure>>;
 
-    /// Applies a neighbour's announcements. Must return quickly and not block.
-    fn announce(&self, batch: AnnouncementBatch) -> Result<AnnounceResponse, Failure>;
+    /// Applies a neighbour's announcements. `per_mb` is the time that a million bytes have recently taken on its
+    /// connection. Must return quickly and not block.
+    fn announce(&self, batch: AnnouncementBatch, per_mb: Option<Duration>) -> Result<AnnounceResponse, Failure>;
 
     /// Starts a scan. The work ends when the stream is dropped.
     fn scan(&self, request: ScanRequest) -> Result<ScanStream, Failure>;

@@ -23,6 +23,7 @@ use overlay_transport::access_control::{self, AccessControl, not_found};
 use overlay_transport::call_tracking::CallTracking;
 use overlay_transport::chunk_batch::ChunkBatch;
 use overlay_transport::chunk_message::ChunkMessage;
+use overlay_transport::connection_limiter::ConnectionLease;
 use overlay_transport::connector::{Caller, Incoming};
 use overlay_transport::convert::Wire;
 use overlay_transport::convert::query::{batch_to_wire, chunk_to_wire, parse_query_id, spec_from_wire};
@@ -202,7 +203,9 @@ impl Peer for PeerServiceAdapter {
     }
 
     async fn announce(&self, request: Request<wire::AnnounceRequest>) -> Result<Response<wire::AnnounceReply>, Status> {
-        respond(self.0.announce(parse(request)?))
+        let lease = request.extensions().get::<Caller>().and_then(|caller| caller.lease.as_ref());
+        let per_mb = lease.and_then(ConnectionLease::measure_transfer);
+        respond(self.0.announce(parse(request)?, per_mb))
     }
 
     type ScanStream = WireStream<wire::ScanReply>;

@@ -382,7 +382,7 @@ impl OverlayScanExec {
         let work = report.map_or_else(Vec::new, |report| report.work);
         if work.is_empty() {
             let partitions: Vec<PartitionId> = self.partitions().collect();
-            let orders = self.context.assignment(&partitions, &FailedPaths::default()).orders;
+            let orders = self.context.assignment(&self.spec, &partitions, &FailedPaths::default()).orders;
             let describe_assignment = |order: &ScanOrder| {
                 let nodes = order.path.nodes();
                 format!("{}: {}", nodes.last().map_or("", NodeId::as_str), order.partitions.len())

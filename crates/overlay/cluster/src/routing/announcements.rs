@@ -33,7 +33,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::inventory::{UNLISTED, symmetric_difference};
-use super::{Graph, KnownPartition, Placement};
+use super::{Graph, KnownPartition, LinkCost, Placement};
 use crate::consensus::Vote;
 
 /// The lower bound for the current Unix time, in case the clock was never set: the start of 2020.
@@ -115,6 +115,8 @@ pub struct Announcement {
     pub links: Vec<NodeId>,
     /// The subset of `links` that use a Unix socket. For display only.
     pub socket_links: Vec<NodeId>,
+    /// The cost of the node's responses on each of `links` that is not free.
+    pub link_costs: BTreeMap<NodeId, LinkCost>,
     /// The digest of the partition list, or `UNLISTED` until the node has listed its files.
     pub partition_list_digest: u64,
     /// The partition list: the partitions whose files the node has, sorted by id, including those that belong to
@@ -431,12 +433,15 @@ impl Announcements {
         for announcement in self.latest.keys().filter_map(&lookup) {
             for peer in announcement.links.iter().filter(|peer| reports(peer, &announcement.origin)) {
                 graph.insert(Link::between(&announcement.origin, peer));
+                if let Some(cost) = announcement.link_costs.get(peer) {
+                    graph.set_cost(peer, &announcement.origin, *cost);
+                }
             }
         }
         graph
     }
 
-    /// Returns a counter that changes whenever the result of [`Announcements::graph`] may have changed.
+    /// Returns a counter that changes whenever the links of [`Announcements::graph`] may have changed.
     pub fn graph_version(&self) -> u64 {
         self.graph_version
     }

@@ -3,7 +3,8 @@
 //! The *reader* is the node that requests a scan. [`assign`] turns its [`Snapshot`] of the cluster into [`ScanOrder`]s,
 //! each consisting of a path and the partitions to scan at its end. Every node on a path then uses [`split`] to
 //! separate its own work from the orders to forward. A [`Forwarding`] strategy chooses among replicas and sorts the
-//! next hops. Handling responses and deduplicating zones is left to the caller.
+//! next hops. If links have [costs](super::cost), it prefers the replica from which the rows arrive first.
+//! Handling responses and deduplicating zones is left to the caller.
 //!
 //! A retry is a new assignment of the missing partitions that takes the [`FailedPaths`] into account. Each replica is
 //! tried once, and once more over a different path, with untried replicas first. A partition is therefore assigned at
@@ -16,12 +17,14 @@
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use overlay_core::{Link, NodeId, PartitionId, Role, Team};
 
-use super::forwarding::HopCandidate;
+use super::cost::Schedule;
+use super::forwarding::{Estimate, HopCandidate};
 use super::path::shortest;
-use super::{Announcements, Forwarding, Graph, Load, NodeState, Path, Topology};
+use super::{Announcements, Forwarding, Graph, LinkCost, Load, NodeState, Path, ScanSize, Topology};
 
 /// The state of one node in a [`Snapshot`].
 #[derive(Debug, Clone)]
@@ -138,7 +141,10 @@ pub fn assign(
     asynchronous: bool,
     query_number: u64,
     failed_paths: &FailedPaths,
+    size: ScanSize,
 ) -> Assignment {
+    let graph = &snapshot.graph;
+    let mut schedule = Schedule::new(graph, size);
     let mut routes = Routes::new(snapshot, &failed_paths.broken_links);
     let mut by_path: BTreeMap<Arc<Path>, Vec<PartitionId>> = BTreeMap::new();
     let mut unassigned = Vec::new();
@@ -179,10 +185,12 @@ pub fn assign(
             node: nodes[*index].id.clone(),
             load: nodes[*index].load,
             hops: path.hops(),
+            cost: forwarding.perceive(LinkCost::of_path(path.nodes(), graph)),
         }));
-        let chosen = forwarding.choose_replica(query_number, &candidates);
-        let position = candidates.iter().position(|candidate| candidate.node == chosen.node);
-        let (_, index, path) = options.swap_remove(position.expect("the strategy chooses one of the candidates"));
+        let finish = |position: usize| schedule.finish(&options[position].2, candidates[position].load.capacity);
+        let position = choose(forwarding, query_number, &candidates, &schedule, finish);
+        let (_, index, path) = options.swap_remove(position);
+        schedule.add(&path);
         nodes[index].load.queued = nodes[index].load.queued.saturating_add(1);
         by_path.entry(path).or_default().push(partition);
     }
@@ -195,6 +203,35 @@ pub fn assign(
         in_flight_max: forwarding.in_flight(asynchronous),
         unassigned,
     }
+}
+
+/// Returns the position of the candidate that the strategy chooses. `finish` estimates the arrival from one.
+fn choose(
+    forwarding: &dyn Forwarding,
+    query_number: u64,
+    candidates: &[HopCandidate],
+    schedule: &Schedule,
+    finish: impl Fn(usize) -> Duration,
+) -> usize {
+    let position_of = |chosen: &HopCandidate| {
+        let position = candidates.iter().position(|candidate| candidate.node == chosen.node);
+        position.expect("the strategy chooses one of the candidates")
+    };
+    if candidates.iter().all(|candidate| candidate.cost == candidates[0].cost) {
+        return position_of(forwarding.choose_replica(query_number, candidates));
+    }
+    let mut by_cost = candidates.to_vec();
+    by_cost.sort_by_key(|candidate| candidate.cost);
+    if by_cost[0].cost == LinkCost::default() {
+        // Such a replica could take only a small part of the work, and would fill its link for that.
+        by_cost.retain(|candidate| !schedule.is_limited_by_transfer(candidate.cost));
+    }
+    let mut estimates = Vec::new();
+    for equals in by_cost.chunk_by(|a, b| a.cost == b.cost) {
+        let candidate = forwarding.choose_replica(query_number, equals).clone();
+        estimates.push(Estimate { finish: finish(position_of(&candidate)), candidate });
+    }
+    position_of(&forwarding.choose_distance(&estimates).candidate)
 }
 
 /// A node to which partitions can be assigned.
@@ -225,8 +262,11 @@ fn in_dispatch_order(
         }
     }
     let load = |node: &NodeId| snapshot.nodes.get(node).map(|view| view.load).unwrap_or_default();
-    let mut next_hops: Vec<HopCandidate> =
-        branches.keys().map(|next| HopCandidate { node: next.clone(), load: load(next), hops: depth + 1 }).collect();
+    let mut next_hops = Vec::new();
+    for (next, orders) in &branches {
+        let cost = LinkCost::of_path(&orders[0].path.nodes()[..depth + 2], &snapshot.graph);
+        next_hops.push(HopCandidate { node: next.clone(), load: load(next), hops: depth + 1, cost });
+    }
     forwarding.order(query_number, &mut next_hops);
     for next in next_hops {
         let branch_orders = branches.remove(&next.node).unwrap_or_default();
@@ -272,7 +312,9 @@ impl<'a> Routes<'a> {
             _ => failed_path
                 .links()
                 .filter_map(|link| self.search(failed_path.destination(), &BTreeSet::from([link])))
-                .min_by_key(|path| (path.hops(), path.clone())),
+                .min_by_key(|path| {
+                    (LinkCost::of_path(path.nodes(), &self.usable_links).length_ms(), path.hops(), path.clone())
+                }),
         };
         self.alternatives.insert(failed_path.clone(), path.clone());
         path

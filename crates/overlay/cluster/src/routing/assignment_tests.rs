@@ -43,8 +43,15 @@ fn format_assignment(assignment: &Assignment) -> String {
 
 fn check(strategy: &str, query_number: u64, snapshot: &Snapshot, partition_count: u128, expected: &str) {
     let forwarding = by_name(strategy).unwrap();
-    let assignment =
-        assign(snapshot, &partitions(1..=partition_count), &*forwarding, true, query_number, &FailedPaths::default());
+    let assignment = assign(
+        snapshot,
+        &partitions(1..=partition_count),
+        &*forwarding,
+        true,
+        query_number,
+        &FailedPaths::default(),
+        ScanSize::default(),
+    );
     assert_eq!(format_assignment(&assignment), expected, "{strategy}, query {query_number}");
 }
 
@@ -67,12 +74,27 @@ fn assigns_each_partition_to_one_live_replica_via_its_team_leader() {
 #[test]
 fn assigns_duplicate_partition_once() {
     let forwarding = by_name("parallel").unwrap();
-    let assignment =
-        assign(&snapshot("C:1", ""), &partitions([1, 1, 1]), &*forwarding, false, 0, &FailedPaths::default());
+    let assignment = assign(
+        &snapshot("C:1", ""),
+        &partitions([1, 1, 1]),
+        &*forwarding,
+        false,
+        0,
+        &FailedPaths::default(),
+        ScanSize::default(),
+    );
     assert_eq!(format_assignment(&assignment), "A → B → C: 1");
     assert_eq!(assignment.in_flight_max, usize::MAX);
     let blocking = by_name("round_robin").unwrap();
-    let assignment = assign(&snapshot("C:1", ""), &partitions([1]), &*blocking, false, 0, &FailedPaths::default());
+    let assignment = assign(
+        &snapshot("C:1", ""),
+        &partitions([1]),
+        &*blocking,
+        false,
+        0,
+        &FailedPaths::default(),
+        ScanSize::default(),
+    );
     assert_eq!(assignment.in_flight_max, 1);
 }
 
@@ -82,7 +104,7 @@ fn attempted_paths(snapshot: &Snapshot, mut failed_paths: FailedPaths, broken: &
     let forwarding = by_name("parallel").unwrap();
     let mut paths = Vec::new();
     loop {
-        let assignment = assign(snapshot, &partitions([1]), &*forwarding, true, 0, &failed_paths);
+        let assignment = assign(snapshot, &partitions([1]), &*forwarding, true, 0, &failed_paths, ScanSize::default());
         let Some(order) = assignment.orders.first() else { return paths };
         paths.push(order.path.to_string());
         failed_paths.record(&assignment.orders);
@@ -178,8 +200,15 @@ fn scans_every_reachable_partition_once_on_random_graphs() {
         let reachable = live_graph.reachable(&snapshot.reader);
         let requested = partitions(0..30);
         for entry in STRATEGIES {
-            let assignment =
-                assign(&snapshot, &requested, &*(entry.make)(), true, random.u64(..), &FailedPaths::default());
+            let assignment = assign(
+                &snapshot,
+                &requested,
+                &*(entry.make)(),
+                true,
+                random.u64(..),
+                &FailedPaths::default(),
+                ScanSize::default(),
+            );
             let mut scans = Vec::new();
             forward_orders(&snapshot.reader, assignment.orders.clone(), &mut scans);
             let assigned_partitions: Vec<PartitionId> =
@@ -236,7 +265,8 @@ fn retries_stop_after_two_paths_per_replica() {
         let mut failed_paths = FailedPaths::default();
         let mut paths: BTreeMap<NodeId, Vec<Path>> = BTreeMap::new();
         for attempt in 0.. {
-            let assignment = assign(&snapshot, &requested, &*(strategy.make)(), true, attempt, &failed_paths);
+            let assignment =
+                assign(&snapshot, &requested, &*(strategy.make)(), true, attempt, &failed_paths, ScanSize::default());
             let Some(order) = assignment.orders.first() else { break };
             paths.entry(order.path.destination().clone()).or_default().push(order.path.clone());
             failed_paths.record(&assignment.orders);
@@ -264,7 +294,15 @@ fn check_shares(b: Load, c: Load, expected: [usize; 2]) {
     cluster.nodes.get_mut(&"C".into()).unwrap().load = c;
     for query_number in 0..4 {
         let capacity = by_name("capacity").unwrap();
-        let assignment = assign(&cluster, &partitions(1..=12), &*capacity, true, query_number, &FailedPaths::default());
+        let assignment = assign(
+            &cluster,
+            &partitions(1..=12),
+            &*capacity,
+            true,
+            query_number,
+            &FailedPaths::default(),
+            ScanSize::default(),
+        );
         let assigned_to = |node: &str| {
             let orders = assignment.orders.iter().filter(|order| order.path.destination().as_str() == node);
             orders.map(|order| order.partitions.len()).sum::<usize>()
@@ -315,6 +353,7 @@ fn capacity_divides_work_in_proportion_to_speed() {
                 true,
                 query_number,
                 &FailedPaths::default(),
+                ScanSize::default(),
             );
             for order in &assignment.orders {
                 let n = usize::from(order.path.destination().as_str() == "C");
@@ -328,4 +367,39 @@ fn capacity_divides_work_in_proportion_to_speed() {
         let share = assigned[0] / (assigned[0] + assigned[1]);
         assert!((share - ideal_share).abs() < 0.05, "B's share is {share:.3}, expected {ideal_share:.3}, seed {seed}");
     }
+}
+
+/// Returns the number of partitions, of 40, that are scanned over each path. B and D are on the reader's host, and have a
+/// replica of every partition, as C and F have on the other.
+fn two_hosts(link: LinkCost, strategy: &str, query_number: u64, size: ScanSize) -> Vec<String> {
+    let all = Vec::from_iter((1..=40).map(|number| number.to_string())).join(",");
+    let mut snapshot = snapshot(&format!("B:{all} C:{all} D:{all} F:{all}"), "");
+    for (caller, callee) in [("A", "E"), ("B", "C"), ("D", "E"), ("E", "D")] {
+        snapshot.graph.set_cost(&caller.into(), &callee.into(), link);
+    }
+    let forwarding = by_name(strategy).unwrap();
+    let failed_paths = FailedPaths::default();
+    let assignment = assign(&snapshot, &partitions(1..=40), &*forwarding, true, query_number, &failed_paths, size);
+    assignment.orders.iter().map(|order| format!("{}: {}", order.path, order.partitions.len())).collect()
+}
+
+#[test]
+fn slow_link_is_crossed_only_by_a_long_scan_with_a_small_result() {
+    let slow = LinkCost { round_trip_ms: 128, ms_per_mb: 1024 };
+    let short_scan = ScanSize { rows: 30_000, bytes: 0 };
+    assert_eq!(two_hosts(slow, "parallel", 0, short_scan), ["A → B: 40"]);
+    assert_eq!(two_hosts(slow, "round_robin", 1, short_scan), ["A → B → D: 40"]);
+    assert_eq!(two_hosts(slow, "capacity", 0, short_scan), ["A → B: 20", "A → B → D: 20"]);
+    assert_eq!(two_hosts(slow, "parallel", 0, ScanSize { rows: 5_000_000, bytes: 60_000_000 }), ["A → B: 40"]);
+    assert_eq!(two_hosts(slow, "parallel", 0, ScanSize { rows: 5_000_000, bytes: 0 }), ["A → B: 21", "A → B → C: 19"]);
+}
+
+#[test]
+fn only_the_nearest_replica_depends_on_the_hosts_of_a_lan() {
+    let rows = ScanSize { rows: 30_000, bytes: 400_000 };
+    assert_eq!(two_hosts(LinkCost::LAN, "parallel", 0, rows), ["A → B: 40"]);
+    let count = ScanSize { rows: 5_000_000, bytes: 0 };
+    assert_eq!(two_hosts(LinkCost::LAN, "parallel", 0, count), ["A → B: 20", "A → B → C: 20"]);
+    assert_eq!(two_hosts(LinkCost::LAN, "round_robin", 1, rows), ["A → B → C: 40"]);
+    assert_eq!(two_hosts(LinkCost::LAN, "capacity", 0, rows).len(), 4);
 }

@@ -8,10 +8,14 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use overlay_core::{Link, NodeId};
 
+use super::LinkCost;
+
 /// A set of links. Nodes without links are not represented.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Graph {
     neighbors: BTreeMap<NodeId, BTreeSet<NodeId>>,
+    /// By caller and then by callee. A link without an entry is free.
+    costs: BTreeMap<NodeId, BTreeMap<NodeId, LinkCost>>,
 }
 
 impl Graph {
@@ -43,14 +47,33 @@ impl Graph {
         self.neighbors.entry(low.clone()).or_default().insert(high.clone())
     }
 
+    /// Sets the cost of the responses that `callee` sends to `caller`.
+    pub fn set_cost(&mut self, caller: &NodeId, callee: &NodeId, cost: LinkCost) {
+        self.costs.entry(caller.clone()).or_default().insert(callee.clone(), cost);
+    }
+
+    /// Returns the cost of the responses that `callee` sends to `caller`.
+    pub fn cost(&self, caller: &NodeId, callee: &NodeId) -> LinkCost {
+        self.costs.get(caller).and_then(|costs| costs.get(callee)).copied().unwrap_or_default()
+    }
+
+    /// Returns whether any link has a cost.
+    pub fn has_costs(&self) -> bool {
+        !self.costs.is_empty()
+    }
+
     /// Returns a copy of the graph without the `broken` links.
     pub fn without_links(&self, broken: &BTreeSet<Link>) -> Graph {
-        self.links().filter(|link| !broken.contains(link)).collect()
+        self.with_links(|link| !broken.contains(link))
     }
 
     /// Returns the subgraph induced by the nodes that satisfy `is_up`.
     pub fn subgraph(&self, is_up: &dyn Fn(&NodeId) -> bool) -> Graph {
-        self.links().filter(|link| is_up(link.ends().0) && is_up(link.ends().1)).collect()
+        self.with_links(|link| is_up(link.ends().0) && is_up(link.ends().1))
+    }
+
+    fn with_links(&self, is_kept: impl FnMut(&Link) -> bool) -> Graph {
+        Graph { costs: self.costs.clone(), ..self.links().filter(is_kept).collect() }
     }
 
     /// Returns all nodes that are reachable from `from`, including `from` itself.

@@ -7,7 +7,7 @@
 //!
 //! Link-state routing:
 //! - [`announcements`]: the latest state that each node has published.
-//! - [`graph`], [`path`]: the link graph and shortest paths.
+//! - [`graph`], [`cost`], [`path`]: the link graph, the costs of its links, and shortest paths.
 //! - [`adoption`]: temporary links for nodes that are cut off from the Leader.
 //!
 //! Partitions and queries:
@@ -21,6 +21,7 @@
 pub mod adoption;
 pub mod announcements;
 pub mod assignment;
+pub mod cost;
 pub mod forwarding;
 pub mod graph;
 pub mod inventory;
@@ -34,6 +35,7 @@ pub mod trace;
 
 pub use announcements::{Announcement, Announcements, Load, NodeState, ReceiveOutcome};
 pub use assignment::{Assignment, FailedPaths, ScanOrder, Snapshot};
+pub use cost::{LinkCost, ScanSize};
 pub use forwarding::Forwarding;
 pub use graph::Graph;
 pub use inventory::{KnownPartition, TableId};

@@ -1,17 +1,15 @@
 //! Paths through the overlay network, and the shortest-path search that selects them.
 //!
-//! The search ignores load and data, so all nodes with the same snapshot find the same path. It selects the path with
-//! the fewest hops. Among those, it selects the path that contains the largest number of nodes that the caller marks as
-//! *preferred*. Remaining ties are broken by node id.
+//! The search ignores load and data, so all nodes with the same snapshot find the same path. It selects the path whose
+//! links [cost](super::cost) least, and among those the one with the fewest hops. Among those, it selects the path that
+//! contains the largest number of nodes that the caller marks as *preferred*. Remaining ties are broken by node id.
 //!
-//! The algorithm is a breadth-first search that keeps only the best path to each node. This is sufficient because hop
-//! counts and preferred-node counts are additive, and all paths in a layer have the same length. The best path to a
-//! node is therefore the best path to a neighbor in the previous layer, plus one link. Each node is settled once, so
-//! the search terminates on graphs with cycles.
+//! The algorithm is Dijkstra's. All three criteria are additive, and every link adds a hop, so the best path to a node is
+//! the best path to a neighbor, plus one link.
 //!
 //! Invariant: a [`Path`] is never empty and contains no node twice.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fmt;
 
 use overlay_core::ids::join_ids;
@@ -111,47 +109,45 @@ pub fn shortest(
     is_preferred: &dyn Fn(&NodeId) -> bool,
     avoided_links: &BTreeSet<Link>,
 ) -> Option<Path> {
-    let mut settled: BTreeSet<NodeId> = BTreeSet::from([from.clone()]);
-    let mut layer: BTreeMap<NodeId, BestPath> =
-        BTreeMap::from([(from.clone(), BestPath { preferred_count: 0, path: Path::single(from.clone()) })]);
-    while !layer.is_empty() {
-        if let Some(best) = layer.remove(to) {
+    let mut settled = BTreeSet::new();
+    let start = RankedPath { length_ms: 0, hops: 0, other_nodes: 0, path: Path::single(from.clone()) };
+    let mut queue = BTreeSet::from([start]);
+    while let Some(best) = queue.pop_first() {
+        let node = best.path.destination();
+        if node == to {
             return Some(best.path);
         }
-        let mut next_layer: BTreeMap<NodeId, BestPath> = BTreeMap::new();
-        for (node, best) in &layer {
-            for neighbor in graph.neighbors(node) {
-                if settled.contains(neighbor) || avoided_links.contains(&Link::between(node, neighbor)) {
-                    continue;
-                }
-                let preferred_count = best.preferred_count + usize::from(is_preferred(neighbor));
-                let candidate = BestPath { preferred_count, path: best.path.extended(neighbor) };
-                if next_layer.get(neighbor).is_none_or(|found| candidate.is_better_than(found)) {
-                    next_layer.insert(neighbor.clone(), candidate);
-                }
-            }
+        if !settled.insert(node.clone()) {
+            continue;
         }
-        settled.extend(next_layer.keys().cloned());
-        layer = next_layer;
+        for neighbor in graph.neighbors(node) {
+            if settled.contains(neighbor) || avoided_links.contains(&Link::between(node, neighbor)) {
+                continue;
+            }
+            queue.insert(RankedPath {
+                length_ms: best.length_ms + graph.cost(node, neighbor).length_ms(),
+                hops: best.hops + 1,
+                other_nodes: best.other_nodes + usize::from(!is_preferred(neighbor)),
+                path: best.path.extended(neighbor),
+            });
+        }
     }
     None
 }
 
-/// The best path found to one node of the current layer.
-struct BestPath {
-    preferred_count: usize,
+/// A path, which sorts before the worse ones.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct RankedPath {
+    length_ms: u64,
+    hops: usize,
+    /// The number of nodes that are not preferred.
+    other_nodes: usize,
     path: Path,
-}
-
-impl BestPath {
-    fn is_better_than(&self, other: &BestPath) -> bool {
-        self.preferred_count > other.preferred_count
-            || (self.preferred_count == other.preferred_count && self.path < other.path)
-    }
 }
 
 #[cfg(test)]
 mod tests {
+    use super::super::LinkCost;
     use super::super::graph::tests::{link, parse_graph, random_connected};
     use super::*;
 
@@ -213,7 +209,14 @@ mod tests {
             let mut random = fastrand::Rng::with_seed(seed);
             let nodes = random.usize(2..8);
             let extra_links = random.usize(0..9);
-            let graph = random_connected(&mut random, nodes, extra_links);
+            let mut graph = random_connected(&mut random, nodes, extra_links);
+            for link in Vec::from_iter(graph.links().filter(|_| seed % 2 == 1)) {
+                let (low, high) = link.ends();
+                for (caller, callee) in [(low, high), (high, low)] {
+                    let cost = LinkCost { round_trip_ms: 8 * random.u32(..3), ms_per_mb: 64 * random.u32(..2) };
+                    graph.set_cost(caller, callee, cost);
+                }
+            }
             let ids: Vec<NodeId> = graph.reachable(&"a".into()).into_iter().collect();
             let team: BTreeSet<NodeId> = ids.iter().filter(|_| random.bool()).cloned().collect();
             let avoid: BTreeSet<Link> = graph.links().filter(|_| random.u8(..) < 30).collect();
@@ -221,8 +224,12 @@ mod tests {
             let mut paths = Vec::new();
             all_paths(&graph.without_links(&avoid), Path::single("a".into()), to, &mut paths);
             let preferred = |path: &Path| path.nodes().iter().filter(|node| team.contains(*node)).count();
-            let expected =
-                paths.into_iter().min_by_key(|path| (path.hops(), usize::MAX - preferred(path), path.clone()));
+            let length = |path: &Path| {
+                path.nodes().windows(2).map(|pair| graph.cost(&pair[0], &pair[1]).length_ms()).sum::<u64>()
+            };
+            let expected = paths
+                .into_iter()
+                .min_by_key(|path| (length(path), path.hops(), usize::MAX - preferred(path), path.clone()));
             let actual = shortest(&graph, &"a".into(), to, &|node| team.contains(node), &avoid);
             assert_eq!(actual, expected, "seed {seed}");
         }

@@ -128,6 +128,7 @@ mod tests {
             pinned_partitions: Arc::default(),
             nonce: 0,
             socket_links: Vec::new(),
+            link_costs: Default::default(),
             gossip_port: None,
             load: Load::default(),
             placement: None,

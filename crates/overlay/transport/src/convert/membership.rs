@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use overlay_cluster::routing::ScanOrder;
 use overlay_cluster::routing::announcements::{
     Announcement, LeaderStrategies, Load, NodeState, Poll, SyncReport, incarnation_max,
 };
 use overlay_cluster::routing::inventory::{KnownPartition, TableId};
 use overlay_cluster::routing::placement::Placement;
+use overlay_cluster::routing::{LinkCost, ScanOrder};
 use overlay_core::api::failure::Failure;
 use overlay_core::lengths::to_u32;
 use overlay_core::stats::{Bounds, ColumnStats, PartitionStats};
@@ -70,6 +70,18 @@ representation!(
         false => Ok((Wire::from_wire(placed.partition)?, Wire::from_wire(placed.replica_nodes)?)),
     }
 );
+representation!(
+    (NodeId, LinkCost) as wire::LinkCost,
+    |(id, cost)| wire::LinkCost {
+        neighbor: id.into_wire(),
+        round_trip_ms: cost.round_trip_ms,
+        ms_per_mb: cost.ms_per_mb
+    },
+    |link| Ok((
+        Wire::from_wire(link.neighbor)?,
+        LinkCost { round_trip_ms: link.round_trip_ms, ms_per_mb: link.ms_per_mb }
+    ))
+);
 
 impl Wire<i32> for LinkKind {
     fn into_wire(self) -> i32 {
@@ -123,6 +135,7 @@ fn announcement_to_wire(announcement: Announcement) -> wire::Announcement {
         gossip_port: announcement.gossip_port.map_or(0, u32::from),
         links: list_to_wire(&announcement.links),
         socket_links: list_to_wire(&announcement.socket_links),
+        link_costs: announcement.link_costs.into_wire(),
         known_digest: announcement.partition_list_digest,
         known: (announcement.partition_list.as_ref())
             .map(|known| wire::KnownPartitions { partitions: known.iter().map(known_partition_to_wire).collect() }),
@@ -196,6 +209,7 @@ fn announcement_from_wire(announcement: wire::Announcement) -> Result<Announceme
         gossip_port: u16::try_from(announcement.gossip_port).ok().filter(|port| *port != 0),
         links: Wire::from_wire(announcement.links)?,
         socket_links: Wire::from_wire(announcement.socket_links)?,
+        link_costs: Wire::from_wire(announcement.link_costs)?,
         partition_list_digest: announcement.known_digest,
         partition_list,
         loaded_partitions: Arc::new(sorted_partition_ids(announcement.holds)?),

@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::{StreamExt, stream};
 use overlay_cluster::routing::Announcement;
+use overlay_cluster::routing::cost::LinkCost;
 use overlay_cluster::routing::path::{Path, shortest};
 use overlay_core::api::failure::Failure;
 use overlay_core::api::query_id::QueryId;
@@ -361,7 +362,7 @@ impl ReplicaTransfers {
                 announcement.partition_list.iter().any(|known| known.binary_search_by_key(id, |known| known.id).is_ok())
             };
             let peers = announcements.iter().filter(|peer| peer.origin != *me);
-            let mut candidates: Vec<(bool, usize, Path)> = peers
+            let mut candidates: Vec<(bool, (u64, usize), Path)> = peers
                 .map(|peer| {
                     (
                         peer.loaded_partitions.binary_search(id).is_ok()
@@ -372,7 +373,8 @@ impl ReplicaTransfers {
                 .filter(|(has_replica, peer)| *has_replica || has_source_files(peer))
                 .filter_map(|(has_replica, peer)| {
                     let path = shortest(&graph, me, &peer.origin, &|_| false, &BTreeSet::new())?;
-                    Some((!has_replica, path.hops(), path))
+                    let length_ms = LinkCost::of_path(path.nodes(), &graph).length_ms();
+                    Some((!has_replica, (length_ms, path.hops()), path))
                 })
                 .collect();
             candidates.sort();

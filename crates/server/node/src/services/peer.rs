@@ -92,7 +92,10 @@ impl PeerService for PeerApi {
         })
     }
 
-    fn announce(&self, update: AnnouncementBatch) -> Result<AnnounceResponse, Failure> {
+    fn announce(&self, update: AnnouncementBatch, per_mb: Option<Duration>) -> Result<AnnounceResponse, Failure> {
+        if let Some(per_mb) = per_mb {
+            self.node.membership.record_transfer(&update.from, per_mb);
+        }
         let response = self.node.membership.receive(update)?;
         Ok(AnnounceResponse { load: Some((self.load)()), ..response })
     }

@@ -246,7 +246,7 @@ impl LeafReader {
         let now = (self.context.relay.clock)();
         let time_left = self.context.deadline.since(now);
         let partitions: Vec<PartitionId> = missing.keys().copied().collect();
-        let assignment = self.context.assignment(&partitions, &self.failed_paths);
+        let assignment = self.context.assignment(&self.spec, &partitions, &self.failed_paths);
         for id in &assignment.unassigned {
             self.gaps.entry(*id).or_insert_with(|| no_replica_gap(&*self.context.cluster, id));
         }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use arrow::datatypes::SchemaRef;
 use overlay_cluster::routing::assignment::{Assignment, FailedPaths, ScanOrder, Snapshot, assign};
+use overlay_cluster::routing::cost::ScanSize;
 use overlay_cluster::routing::forwarding::Forwarding;
 use overlay_cluster::routing::{Load, TableId};
 use overlay_core::api::query_id::QueryId;
@@ -89,10 +90,19 @@ impl fmt::Debug for QueryContext {
 }
 
 impl QueryContext {
-    /// Assigns each partition to a replica and a path in the current cluster state, avoiding `failed_paths`.
-    pub fn assignment(&self, partitions: &[PartitionId], failed_paths: &FailedPaths) -> Assignment {
+    /// Assigns each of these partitions of `leaf` to a replica and a path in the current cluster state, avoiding
+    /// `failed_paths`.
+    pub fn assignment(&self, leaf: &LeafSpec, partitions: &[PartitionId], failed_paths: &FailedPaths) -> Assignment {
         let snapshot = self.cluster.snapshot_for(partitions);
-        assign(&snapshot, partitions, &*self.forwarding, self.asynchronous, self.rotation, failed_paths)
+        assign(
+            &snapshot,
+            partitions,
+            &*self.forwarding,
+            self.asynchronous,
+            self.rotation,
+            failed_paths,
+            leaf.scan_size(),
+        )
     }
 }
 
@@ -109,6 +119,17 @@ pub struct LeafSpec {
     pub schema: SchemaRef,
     /// The row limit. Always `None` if the scan has a stage.
     pub limit: Option<u64>,
+}
+
+impl LeafSpec {
+    /// Estimates the mean work for a partition. It assumes that every row matches, and that a stage returns next to nothing.
+    fn scan_size(&self) -> ScanSize {
+        let total_rows = self.partitions.iter().filter_map(PinnedPartition::rows).fold(0, u64::saturating_add);
+        let rows = total_rows.min(self.limit.unwrap_or(u64::MAX)) / self.partitions.len().max(1) as u64;
+        // A row block of observations has 0.6 bytes for each value.
+        let row_bytes = if self.scan.stage.is_some() { 0 } else { self.scan.projection.len() as u64 };
+        ScanSize { rows, bytes: rows.saturating_mul(row_bytes) }
+    }
 }
 
 /// The reason that a leaf cannot return all of its rows.

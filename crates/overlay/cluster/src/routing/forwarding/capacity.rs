@@ -63,8 +63,12 @@ mod tests {
             (load(0, 0, 0, 0.0), load(1, 0, 0, 0.0)),
         ] {
             assert!(wait_ms(&faster) < wait_ms(&slower), "{faster:?} and {slower:?}");
-            let candidates =
-                [("a", faster), ("b", slower)].map(|(id, load)| HopCandidate { node: id.into(), load, hops: 1 });
+            let candidates = [("a", faster), ("b", slower)].map(|(id, load)| HopCandidate {
+                node: id.into(),
+                load,
+                hops: 1,
+                cost: Default::default(),
+            });
             for query_number in 0..4 {
                 assert_eq!(Capacity.choose_replica(query_number, &candidates), &candidates[0]);
                 let mut hops = vec![candidates[1].clone(), candidates[0].clone()];
@@ -76,7 +80,12 @@ mod tests {
 
     #[test]
     fn breaks_ties_round_robin() {
-        let idle_nodes = ["a", "b", "c"].map(|id| HopCandidate { node: id.into(), load: load(0, 0, 4, 1.0), hops: 1 });
+        let idle_nodes = ["a", "b", "c"].map(|id| HopCandidate {
+            node: id.into(),
+            load: load(0, 0, 4, 1.0),
+            hops: 1,
+            cost: Default::default(),
+        });
         let chosen: Vec<&str> =
             (0..4).map(|query_number| Capacity.choose_replica(query_number, &idle_nodes).node.as_str()).collect();
         assert_eq!(chosen, ["a", "b", "c", "a"]);

@@ -1,6 +1,6 @@
 //! Checks a strategy against the contract of [`Forwarding`]. The tests and the programs in `examples/` share the check.
 
-use super::{Forwarding, HopCandidate, Load};
+use super::{Forwarding, HopCandidate, LinkCost, Load};
 
 /// Checks the strategy that `make` creates.
 ///
@@ -43,5 +43,10 @@ pub fn check(make: fn() -> Box<dyn Forwarding>) -> Result<(), String> {
 }
 
 pub(super) fn candidate(id: &str, active: u32, hops: usize) -> HopCandidate {
-    HopCandidate { node: id.into(), load: Load { active, queued: 0, capacity: 4, service_ms: 1.0 }, hops }
+    HopCandidate {
+        node: id.into(),
+        load: Load { active, queued: 0, capacity: 4, service_ms: 1.0 },
+        hops,
+        cost: LinkCost::default(),
+    }
 }

@@ -18,9 +18,11 @@ pub mod contract;
 mod parallel;
 mod round_robin;
 
+use std::time::Duration;
+
 use overlay_core::NodeId;
 
-use super::Load;
+use super::{LinkCost, Load};
 
 /// A node to which a request could be sent.
 #[derive(Debug, Clone, PartialEq)]
@@ -30,6 +32,15 @@ pub struct HopCandidate {
     pub load: Load,
     /// The number of links between the reader and the node.
     pub hops: usize,
+    /// The cost of those links.
+    pub cost: LinkCost,
+}
+
+/// A replica with the time at which a partition would have arrived from it, counted from the start of the scan.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Estimate {
+    pub candidate: HopCandidate,
+    pub finish: Duration,
 }
 
 /// A forwarding strategy. See the module documentation for its contract.
@@ -37,8 +48,19 @@ pub trait Forwarding: Send + Sync {
     /// Returns the name used in the configuration.
     fn name(&self) -> &'static str;
 
-    /// Chooses the live replica node that scans a partition. `candidates` is non-empty and sorted by id.
+    /// Chooses the live replica node that scans a partition. `candidates` is non-empty and sorted by id, and all have
+    /// the same cost. Replicas with several costs cause one call for each cost.
     fn choose_replica<'a>(&self, query_number: u64, candidates: &'a [HopCandidate]) -> &'a HopCandidate;
+
+    /// Chooses among the replicas that were chosen for each cost. `estimates` is non-empty, and begins with the cheapest.
+    fn choose_distance<'a>(&self, estimates: &'a [Estimate]) -> &'a Estimate {
+        estimates.iter().min_by_key(|estimate| estimate.finish).expect("estimates is never empty")
+    }
+
+    /// Returns the cost that counts for a path. By default a LAN is free, so that a strategy spreads work over its hosts.
+    fn perceive(&self, cost: LinkCost) -> LinkCost {
+        if cost.is_fast() { LinkCost::default() } else { cost }
+    }
 
     /// Reorders `next_hops` from id order into the order in which they are contacted.
     fn order(&self, query_number: u64, next_hops: &mut Vec<HopCandidate>);

@@ -1,7 +1,7 @@
-//! Parallel forwarding: contacts all next hops concurrently, in id order, and scans each partition on the replica with
-//! the fewest hops. This strategy ignores the `asynchronous` flag.
+//! Parallel forwarding: contacts all next hops concurrently, in id order, and scans each partition on the nearest
+//! replica: by cost, even in a LAN, and then by hops. This strategy ignores the `asynchronous` flag.
 
-use super::{Forwarding, HopCandidate};
+use super::{Forwarding, HopCandidate, LinkCost};
 
 pub(super) struct Parallel;
 
@@ -12,6 +12,10 @@ impl Forwarding for Parallel {
 
     fn choose_replica<'a>(&self, _query_number: u64, candidates: &'a [HopCandidate]) -> &'a HopCandidate {
         candidates.iter().min_by_key(|candidate| (candidate.hops, &candidate.node)).expect("candidates is never empty")
+    }
+
+    fn perceive(&self, cost: LinkCost) -> LinkCost {
+        cost
     }
 
     fn order(&self, _query_number: u64, _next_hops: &mut Vec<HopCandidate>) {}

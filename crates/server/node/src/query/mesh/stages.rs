@@ -18,6 +18,7 @@ use datafusion_distributed::{
 };
 use overlay_cluster::routing::announcements::Load;
 use overlay_cluster::routing::assignment::{FailedPaths, Snapshot, assign};
+use overlay_cluster::routing::cost::ScanSize;
 use overlay_cluster::routing::forwarding;
 use overlay_core::ids::join_ids;
 use overlay_core::{Link, NodeId, PartitionId};
@@ -145,7 +146,8 @@ fn assign_leaf(
 ) -> Result<BTreeMap<PartitionId, usize>> {
     let by_load = forwarding::by_name("capacity").expect("the strategy is built in");
     let partitions: Vec<PartitionId> = leaf.partitions().collect();
-    let assignment = assign(snapshot, &partitions, &*by_load, true, rotation, &FailedPaths::default());
+    let assignment =
+        assign(snapshot, &partitions, &*by_load, true, rotation, &FailedPaths::default(), ScanSize::default());
     if let Some(id) = assignment.unassigned.first() {
         return plan_err!("no directly reachable node stores partition {}", id.date_label());
     }
