@@ -297,9 +297,11 @@ impl ResultStore {
         }
     }
 
-    /// Returns each result that is not yet delivered, with its bytes in memory.
+    /// Returns the results that are unread or being read, with their bytes in memory. The others are evicted first.
     pub fn billable_results(&self) -> impl Iterator<Item = (QueryId, u64)> {
-        self.results.iter().filter(|(id, entry)| !self.is_delivered(id, entry)).map(|(id, entry)| (*id, entry.bytes()))
+        let pending =
+            self.results.iter().filter(|(id, entry)| !entry.result.is_fully_read() || self.readers.contains_key(id));
+        pending.map(|(id, entry)| (*id, entry.bytes()))
     }
 
     /// Marks a result as read in parts, so that it counts as delivered once all parts are read.

@@ -260,6 +260,22 @@ fn read_in_parts(store: &mut ResultStore, id: u128, from: u64, now: Moment) {
 }
 
 #[test]
+fn result_is_not_billed_once_it_has_been_read() {
+    let mut store = store_with_disk(8, 100);
+    let id = QueryId(0);
+    store.open(id, &Flow(None), rows(0).schema(), params(), at(0)).expect("the store has enough space");
+    assert_eq!(append_batch(&mut store, 0), Ok(RowPlacement::Memory));
+    store.finish(id, at(0));
+    store.peek_chunk(id, 0, at(0));
+    for index in 0..store.fix_all_boundaries(id).expect("the result has finished") {
+        assert_eq!(store.billable_results().count(), 1);
+        assert!(matches!(store.read_chunk(id, index, at(0)), ChunkState::Ready(_)));
+    }
+    assert_eq!(store.billable_results().count(), 0);
+    assert_eq!(removal_reason(&mut store, 0), None);
+}
+
+#[test]
 fn result_read_in_parts_counts_as_delivered() {
     let mut store = store_with_disk(8, 100);
     // The first chunk of result 0 stays unread, and result 1 has a connected reader.
