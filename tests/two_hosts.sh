@@ -258,6 +258,23 @@ for lost in "$first:192.168.1.1 $second:192.168.1.2" "$first:192.168.1.1"; do
     done
 done
 
+# The second host accepts no connections and no datagrams. Its nodes remain full members.
+firewall() { for protocol in tcp udp; do ip -n $first rule "$1" to 192.168.1.1 ipproto $protocol dport 60053-60056 prohibit; done; }
+check $second 0 "overlay down"
+firewall add
+check $second 0 "overlay up --detach"
+for host in $first $second; do
+    check $host 0 "overlay status --wait 60" "host 192.168.1.1: C E F; 3 of 3 ready" "; complete"
+done
+check $first 0 "overlay doctor" "up in both directions: A–B A–E B–C B–D D–E E–F" "0 problems"
+check $first 0 "overlay inspect logs F --lines 1000" "ready"
+check $first 0 "overlay inspect logs E --lines 1000" "cannot dial this node"
+check $second 0 "overlay import places.csv"
+check $first 0 "overlay sql 'SELECT place FROM places'" "Confidential Valley"
+check $first 0 "overlay table remove places"
+check $first 0 "overlay table purge places"
+firewall delete
+
 # One host has only its cache and the other only its CSV files. The partitions and rows must not change.
 # From here on, the cluster runs in plain text.
 ids() { on $first "overlay inspect partitions --format csv" | cut -d, -f1-5 | sort; }

@@ -31,6 +31,34 @@ pub struct HttpResponse {
 }
 
 impl HttpResponse {
+    /// Parses what a connection has yielded. Returns `None` if the header section is incomplete.
+    pub fn parse(received: &[u8]) -> Option<HttpResponse> {
+        let header_end = received.windows(4).position(|window| window == b"\r\n\r\n")?;
+        let headers = String::from_utf8(received[..header_end].to_vec()).expect("valid UTF-8").to_lowercase();
+        let status =
+            headers.split(' ').nth(1).and_then(|code| code.parse().ok()).expect("the response has a status code");
+        let mut rest = &received[header_end + 4..];
+        if !headers.contains("transfer-encoding: chunked") {
+            return Some(HttpResponse { status, headers, body: rest.to_vec(), is_complete: true });
+        }
+        let mut body = Vec::new();
+        while let Some(line_end) = rest.windows(2).position(|window| window == b"\r\n") {
+            let chunk_len =
+                usize::from_str_radix(std::str::from_utf8(&rest[..line_end]).expect("the chunk length is valid"), 16)
+                    .expect("the chunk length is valid");
+            if chunk_len == 0 {
+                return Some(HttpResponse { status, headers, body, is_complete: true });
+            }
+            let chunk = &rest[line_end + 2..];
+            if chunk.len() < chunk_len + 2 {
+                break;
+            }
+            body.extend_from_slice(&chunk[..chunk_len]);
+            rest = &chunk[chunk_len + 2..];
+        }
+        Some(HttpResponse { status, headers, body, is_complete: false })
+    }
+
     pub fn text(&self) -> &str {
         std::str::from_utf8(&self.body).expect("valid UTF-8")
     }
@@ -82,32 +110,7 @@ pub async fn try_send_request(address: &str, request: &str) -> Option<HttpRespon
 pub async fn read_response(mut stream: TcpStream, mut received: Vec<u8>) -> HttpResponse {
     // An aborted connection also ends the read, possibly with an error.
     let _ = stream.read_to_end(&mut received).await;
-    let header_end = received
-        .windows(4)
-        .position(|window| window == b"\r\n\r\n")
-        .expect("the response has a complete header section");
-    let headers = String::from_utf8(received[..header_end].to_vec()).expect("valid UTF-8").to_lowercase();
-    let status = headers.split(' ').nth(1).and_then(|code| code.parse().ok()).expect("the response has a status code");
-    let mut rest = &received[header_end + 4..];
-    if !headers.contains("transfer-encoding: chunked") {
-        return HttpResponse { status, headers, body: rest.to_vec(), is_complete: true };
-    }
-    let mut body = Vec::new();
-    while let Some(line_end) = rest.windows(2).position(|window| window == b"\r\n") {
-        let chunk_len =
-            usize::from_str_radix(std::str::from_utf8(&rest[..line_end]).expect("the chunk length is valid"), 16)
-                .expect("the chunk length is valid");
-        if chunk_len == 0 {
-            return HttpResponse { status, headers, body, is_complete: true };
-        }
-        let chunk = &rest[line_end + 2..];
-        if chunk.len() < chunk_len + 2 {
-            break;
-        }
-        body.extend_from_slice(&chunk[..chunk_len]);
-        rest = &chunk[chunk_len + 2..];
-    }
-    HttpResponse { status, headers, body, is_complete: false }
+    HttpResponse::parse(&received).expect("the response has a complete header section")
 }
 
 pub fn get(path: &str) -> String {

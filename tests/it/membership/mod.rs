@@ -3,11 +3,13 @@
 //! - `failures`, `liveness`, `adopted_links`, `trace`: failure detection and routing around dead nodes.
 //! - `leader_restart`, `succession`: Leader restart and failover.
 //! - `joining`: nodes that join and leave.
+//! - `firewalls`: nodes that cannot dial each other.
 //! - `live_load`: assignment by reported load.
 //! - `simulation`: deterministic simulation with random faults.
 
 pub mod adopted_links;
 pub mod failures;
+pub mod firewalls;
 pub mod joining;
 pub mod leader_restart;
 pub mod live_load;

@@ -2,7 +2,7 @@
 //! queries, a seed decides when nodes crash, links are cut (in one or both directions) or delayed, and disks fill up.
 //! Every result is checked against the CSV rows, and every seed can be replayed.
 //!
-//! Odd seeds use two replicas and add storage faults: once every node has its own replicas, the dataset and its cache
+//! In some seeds, one node is behind a firewall or far away. Odd seeds use two replicas and add storage faults: once every node has its own replicas, the dataset and its cache
 //! are deleted, and one node's replicas are corrupted repeatedly.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,7 +24,7 @@ use overlay_core::NodeId;
 use overlay_core::api::reason::FailureKind;
 use overlay_core::api::request::QuerySpec;
 use overlay_core::api::response::QueryState;
-use overlay_core::api::status::NodeStatus;
+use overlay_core::api::status::{MemberStatus, NodeStatus};
 use overlay_host::files::disk_space;
 use overlay_node::Node;
 use overlay_runtime::environment::{Entropy, Environment, Threads};
@@ -32,7 +32,7 @@ use overlay_runtime::key_file;
 use overlay_storage::Disk;
 use overlay_storage::disk::FileChange;
 use overlay_transport::connection_limiter::ConnectionLimiter;
-use overlay_transport::connector::{Connection, Connector, Incoming};
+use overlay_transport::connector::{Connection, Connector, Incoming, SharedConnector};
 use overlay_transport::datagrams::{DatagramNetwork, DatagramSocket};
 use overlay_transport::listener::{Listener, admit_connections};
 use tempfile::TempDir;
@@ -44,6 +44,8 @@ use crate::support::cluster::{Cluster, Setup, TestTopology, parse_config};
 use crate::support::oracle::{Oracle, OracleQuery};
 
 pub const PORT: u16 = 60051;
+/// The hosts of the nodes, in the order of succession.
+const HOSTS: [&str; 6] = ["a", "b", "e", "c", "d", "f"];
 /// The directory of the dataset copy that a simulation may delete.
 const DATASET_DIR: &str = "data-set";
 /// How long faults are injected.
@@ -69,6 +71,43 @@ pub struct SimulatedNetwork;
 impl Connector for SimulatedNetwork {
     fn connect(&self, address: String) -> BoxFuture<'static, io::Result<Connection>> {
         Box::pin(async move { Ok(Connection::new(TcpStream::connect(address).await?)) })
+    }
+}
+
+/// The simulated network, on which some hosts cannot be dialled.
+pub struct Firewall {
+    pub blocked: Vec<&'static str>,
+    /// Whether a dial gets no response, instead of being refused.
+    pub is_silent: bool,
+}
+
+impl Connector for Firewall {
+    fn connect(&self, address: String) -> BoxFuture<'static, io::Result<Connection>> {
+        let (host, _) = address.split_once(':').expect("HOST:PORT");
+        match (self.blocked.contains(&host), self.is_silent) {
+            (false, _) => SimulatedNetwork.connect(address),
+            (true, true) => Box::pin(std::future::pending()),
+            (true, false) => Box::pin(std::future::ready(Err(io::ErrorKind::ConnectionRefused.into()))),
+        }
+    }
+}
+
+/// Returns the network of the node on `host`. In one of seven seeds, the other nodes cannot dial one of `hosts`.
+pub fn network_for_seed(seed: u64, hosts: &[&'static str], host: &str) -> SharedConnector {
+    let mut rng = Rng::with_seed(seed);
+    let firewalled = hosts[rng.usize(..hosts.len())];
+    let blocked = if seed % 7 == 4 && host != firewalled { vec![firewalled] } else { Vec::new() };
+    Arc::new(Firewall { blocked, is_silent: rng.bool() })
+}
+
+/// In one of seven seeds, moves one of `hosts` a round trip of 100 ms away from the others.
+pub fn move_host_for_seed(sim: &Sim<'_>, seed: u64, hosts: &[&str]) {
+    if seed % 7 != 1 {
+        return;
+    }
+    let distant = hosts[Rng::with_seed(seed).usize(..hosts.len())];
+    for other in hosts.iter().filter(|other| **other != distant) {
+        sim.set_link_latency(distant, *other, Duration::from_millis(50));
     }
 }
 
@@ -274,12 +313,15 @@ fn assert_result_correct(result: &CollectedResult, expected: Vec<(String, String
 /// The start time, duration and outcome of each client query.
 type History = Arc<Mutex<Vec<String>>>;
 
-/// Returns whether every node regards A as the Leader and sees all other nodes as alive. If the seed blocks datagrams,
-/// probes get no response, so the others must be suspect instead.
+/// Returns whether every node regards A as the Leader and sees all other nodes as alive. They must respond to probes,
+/// unless the seed blocks datagrams.
 async fn all_agree(nodes: &[String], seed: u64) -> bool {
-    let liveness = if SimulatedDatagrams::for_seed(seed).0 == 0 { "suspect" } else { "alive" };
+    let is_blocked = SimulatedDatagrams::for_seed(seed).0 == 0;
+    let is_well = |member: &MemberStatus| {
+        member.liveness == "alive" && member.liveness_reason.contains("does not respond") == is_blocked
+    };
     let sees_all_members = |status: &NodeStatus| {
-        status.members.iter().all(|member| member.liveness == liveness || member.process_id == status.process_id)
+        status.members.iter().all(|member| is_well(member) || member.process_id == status.process_id)
     };
     let clients = nodes.iter().map(|node| Client::with_connector(Arc::new(SimulatedNetwork), node).named("client"));
     for client in clients {
@@ -294,7 +336,7 @@ async fn all_agree(nodes: &[String], seed: u64) -> bool {
 /// Runs queries until the faults have ended and the cluster has recovered.
 async fn run_client(fixture: Arc<Cluster>, seed: u64, history: History) -> turmoil::Result {
     let mut rng = Rng::with_seed(seed);
-    let nodes = ["a", "b", "e", "c", "d", "f"].map(|host| format!("{host}:{PORT}"));
+    let nodes = HOSTS.map(|host| format!("{host}:{PORT}"));
     let client = Client::with_candidates(Arc::new(SimulatedNetwork), nodes.to_vec()).named("client");
     loop {
         let query = rng.choice(QUERIES).expect("not empty");
@@ -467,7 +509,8 @@ fn simulate(fixture: &Arc<Cluster>, seed: u64) -> Vec<String> {
     for id in config.processes.keys() {
         let is_full = Arc::new(AtomicBool::new(false));
         disks.push(Arc::clone(&is_full));
-        let environment = Environment { disk: fillable_disk(Arc::clone(&is_full)), ..environment.clone() };
+        let connector = network_for_seed(seed, &HOSTS, &host(id));
+        let environment = Environment { connector, disk: fillable_disk(Arc::clone(&is_full)), ..environment.clone() };
         let id = id.clone();
         let config = Arc::clone(&config);
         sim.host(host(&id), move || {
@@ -489,6 +532,7 @@ fn simulate(fixture: &Arc<Cluster>, seed: u64) -> Vec<String> {
             }
         });
     }
+    move_host_for_seed(&sim, seed, &HOSTS);
     let history = History::default();
     sim.client("client", run_client(Arc::clone(fixture), seed, Arc::clone(&history)));
 

@@ -13,6 +13,7 @@ use overlay_core::api::failure::Failure;
 use overlay_node::Node;
 use overlay_runtime::environment::Environment;
 use overlay_runtime::key_file;
+use overlay_transport::connector::SharedConnector;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -20,6 +21,7 @@ use turmoil::Sim;
 
 use super::client_hosts::ClientHosts;
 use super::simulation::run_for;
+use crate::frontend::http::HttpResponse;
 use crate::membership::simulation::{
     PORT, SimulatedNetwork, environment, fillable_disk, simulated_config, simulator, state_dir,
 };
@@ -45,6 +47,16 @@ impl LiveCluster {
     }
 
     pub fn start_with(hosts: &[&'static str], seed: u64, change: impl FnOnce(&mut Value)) -> LiveCluster {
+        LiveCluster::start_on(hosts, seed, change, |_| Arc::new(SimulatedNetwork))
+    }
+
+    /// Like [`LiveCluster::start_with`], with the network that `network_of` returns for each host.
+    pub fn start_on(
+        hosts: &[&'static str],
+        seed: u64,
+        change: impl FnOnce(&mut Value),
+        network_of: impl Fn(&'static str) -> SharedConnector,
+    ) -> LiveCluster {
         let mut json = json!({ "teams": { "all": { "from": "20000101", "to": "20991231" } },
             "replicas": hosts.len().min(2), "limits": { "threads": 1 } });
         let ids: Vec<String> = hosts.iter().map(|host| host.to_uppercase()).collect();
@@ -67,7 +79,7 @@ impl LiveCluster {
             clock_offsets.insert(host, Arc::clone(&offset));
             let true_clock = Arc::clone(&shared.wall_clock);
             let wall_clock = Arc::new(move || true_clock() + Duration::from_secs(offset.load(Ordering::Relaxed)));
-            let environment = Environment { wall_clock, disk, ..shared.clone() };
+            let environment = Environment { connector: network_of(host), wall_clock, disk, ..shared.clone() };
             let config = Arc::clone(&config);
             sim.host(host, move || serve(host, Arc::clone(&config), environment.clone()));
         }
@@ -142,15 +154,19 @@ pub fn client(config: &Config, hosts: &[&str]) -> impl Fn() -> Client + use<> {
 
 /// Posts lines with times in seconds. Returns the status and the body, or `None` if the connection failed.
 pub async fn post(host: &str, body: &str) -> Option<(u16, String)> {
+    request(host, "/write?precision=s", body).await
+}
+
+/// Posts `body` with the cluster key.
+pub async fn request(host: &str, path: &str, body: &str) -> Option<(u16, String)> {
     let mut stream = turmoil::net::TcpStream::connect((host, PORT)).await.ok()?;
-    let headers = format!("Host: {host}\r\nAuthorization: Token {}\r\nConnection: close", "5a".repeat(32));
-    let request =
-        format!("POST /write?precision=s HTTP/1.1\r\n{headers}\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+    let headers = format!("Host: {host}\r\noverlay-key: {}\r\nConnection: close", "5a".repeat(32));
+    let request = format!("POST {path} HTTP/1.1\r\n{headers}\r\nContent-Length: {}\r\n\r\n{body}", body.len());
     stream.write_all(request.as_bytes()).await.ok()?;
-    let mut response = String::new();
-    stream.read_to_string(&mut response).await.ok()?;
-    let (head, body) = response.split_once("\r\n\r\n")?;
-    Some((head.split(' ').nth(1)?.parse().ok()?, body.to_owned()))
+    let mut received = Vec::new();
+    stream.read_to_end(&mut received).await.ok()?;
+    let response = HttpResponse::parse(&received)?;
+    Some((response.status, response.text().to_owned()))
 }
 
 async fn serve(host: &str, config: Arc<Config>, environment: Environment) -> turmoil::Result {

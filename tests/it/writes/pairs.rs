@@ -33,6 +33,7 @@ use serde_json::json;
 
 use super::live_cluster::{LiveCluster, START_S, post};
 use super::simulation::{SimulationCounters, run_for, run_seeds};
+use crate::membership::simulation::{move_host_for_seed, network_for_seed};
 use crate::support::client::{collect_result, sql};
 
 const HOSTS: [&str; 2] = ["a", "b"];
@@ -235,7 +236,9 @@ impl Pair {
     fn start(seed: u64) -> Pair {
         let is_available = seed % 4 != 3;
         let mode = if is_available { "available" } else { "majority" };
-        let mut cluster = LiveCluster::start_with(&HOSTS, seed, |config| config["write_mode"] = mode.into());
+        let configure = |config: &mut serde_json::Value| config["write_mode"] = mode.into();
+        let mut cluster = LiveCluster::start_on(&HOSTS, seed, configure, |host| network_for_seed(seed, &HOSTS, host));
+        move_host_for_seed(&cluster.sim, seed, &HOSTS);
         cluster.write("a", &[("air,sensor=row9 v=0i", 0)]);
         cluster.call("a", async |client| {
             let declaration = json!({ "site": { "column": "sensor" }, "is_end_stamped": false,

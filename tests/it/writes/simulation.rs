@@ -41,7 +41,8 @@ use tokio::time::{sleep, timeout};
 use turmoil::Sim;
 
 use crate::membership::simulation::{
-    PORT, SimulatedNetwork, environment, seeds, simulated_config, simulator, state_dir,
+    PORT, SimulatedNetwork, environment, move_host_for_seed, network_for_seed, seeds, simulated_config, simulator,
+    state_dir,
 };
 use crate::support::client::{collect_result, sql};
 use crate::support::cluster::{Cluster, Setup};
@@ -552,7 +553,9 @@ fn run_seed(template: &Cluster, table: SimulatedTable, seed: u64, totals: &Arc<M
     let mode = if has_splits { WriteMode::Available } else { WriteMode::Majority };
     let world =
         WriteSimulation { table: Arc::new(table), ..WriteSimulation::new(template, state.path(), seed, mode, totals) };
-    let mut sim = world.start();
+    let mut sim = world
+        .start_with(|host, environment| Environment { connector: network_for_seed(seed, &HOSTS, host), ..environment });
+    move_host_for_seed(&sim, seed, &HOSTS);
     let mut rng = Rng::with_seed(seed + 3);
     world.start_joiner(&mut sim, true);
     if has_splits {

@@ -145,7 +145,9 @@ impl Upgrades {
             let hop = self.routes.next_hop(address)?;
             timeout(CONNECT_TIMEOUT, self.routes.connect_through(hop, address.to_owned(), relays - 1)).await?
         };
-        let mut outgoing = connect.await.map_err(|error: io::Error| Failure::new(Reason::NoLink, format!("cannot relay the connection: {error}")))?;
+        let mut outgoing = connect.await.map_err(|error: io::Error| {
+            Failure::new(Reason::NoLink, format!("cannot relay the connection: {error}"))
+        })?;
         let (response, incoming) = request.accept();
         // The limiter closes idle connections first.
         let call = request.lease.begin_call();
