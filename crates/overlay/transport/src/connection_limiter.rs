@@ -30,6 +30,7 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use crate::MESSAGE_BYTES_MAX;
+use crate::compression::SendMeter;
 use crate::connector::Connection;
 use crate::interleaving::Interleaver;
 use crate::received_writes::ConnectionWrites;
@@ -86,6 +87,7 @@ pub struct ConnectionState {
     waker: AtomicWaker,
     writes: ConnectionWrites,
     interleaver: Arc<Interleaver>,
+    send_meter: Arc<SendMeter>,
     /// Receives the connection when the server drops it after an [upgrade](crate::upgrade).
     successor: Mutex<Option<oneshot::Sender<Connection>>>,
 }
@@ -236,6 +238,10 @@ impl ConnectionLease {
 
     pub(crate) fn writes(&self) -> &ConnectionWrites {
         &self.0.connection.writes
+    }
+
+    pub(crate) fn send_meter(&self) -> &Arc<SendMeter> {
+        &self.0.connection.send_meter
     }
 
     pub(crate) fn interleaver(&self) -> &Arc<Interleaver> {

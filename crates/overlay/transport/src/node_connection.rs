@@ -17,6 +17,7 @@ use overlay_core::api::response::{QueryHandle, QueryState, QueryStatus, ResultHe
 use overlay_core::api::snapshot::{ClusterSnapshot, QueryDetail, Strategies, StrategyChange};
 use overlay_core::api::status::NodeStatus;
 use overlay_core::api::write_report::WriteReport;
+use tonic::codec::CompressionEncoding;
 use tonic::metadata::AsciiMetadataValue;
 use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
@@ -85,6 +86,7 @@ impl NodeConnection {
         let tables = TableConnection::new(channel.clone(), credential.clone());
         let members = MemberConnection::new(channel.clone(), credential.clone());
         let client = OverlayClient::with_interceptor(channel.clone(), headers)
+            .accept_compressed(CompressionEncoding::Gzip)
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX);
         NodeConnection { client, credential, tables, members, channel }

@@ -11,6 +11,7 @@ use overlay_core::PartitionId;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use serde::de::DeserializeOwned;
+use tonic::codec::CompressionEncoding;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
@@ -179,6 +180,7 @@ impl TableConnection {
     /// Creates a client on an existing channel.
     pub(super) fn new(channel: Channel, credential: Credential) -> TableConnection {
         let client = TablesClient::with_interceptor(channel, credential)
+            .accept_compressed(CompressionEncoding::Gzip)
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX);
         TableConnection { client }

@@ -30,6 +30,7 @@ use overlay_transport::wire::peer_client::PeerClient;
 use overlay_transport::{MESSAGE_BYTES_MAX, wire};
 use parking_lot::RwLock;
 use tonic::Request;
+use tonic::codec::CompressionEncoding;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 
@@ -54,6 +55,7 @@ impl PeerLink {
     pub fn new(connector: SharedConnector, address: AddressResolver, key: ClusterKey) -> PeerLink {
         let channel = channel(Arc::clone(&connector), Arc::clone(&address));
         let client = PeerClient::with_interceptor(channel, key.clone())
+            .accept_compressed(CompressionEncoding::Gzip)
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX);
         PeerLink { client, connector, address, key, abandoned: CancelToken::default() }
