@@ -1,5 +1,6 @@
 //! Renders the footer: the summary of a query that is printed to stderr after its rows.
 
+use std::collections::BTreeMap;
 use std::io::Write;
 use std::time::Duration;
 
@@ -36,6 +37,7 @@ pub fn render(footer: &Footer) -> String {
         routes.dedup();
         let legend = if footer.adopted_links.is_empty() { "" } else { "   (⇢ marks an adopted link)" };
         text.push_str(&format!("routes: {}{legend}\n", routes.join(", ")));
+        text.push_str(&render_links(&footer.work));
     }
     if let Some(retries) = &footer.retries {
         text.push_str(&format!("retried: {retries}\n"));
@@ -52,6 +54,19 @@ pub fn render(footer: &Footer) -> String {
         text.push_str("PARTIAL: this result omits the rows of the missing partitions\n");
     }
     text
+}
+
+/// Renders the rows that were sent over each link, before any compression or merging on the way.
+fn render_links(work: &[NodeWork]) -> String {
+    let mut bytes_by_link: BTreeMap<Link, u64> = BTreeMap::new();
+    for work in work {
+        for pair in work.route.windows(2) {
+            let bytes = bytes_by_link.entry(Link::between(&pair[0], &pair[1])).or_default();
+            *bytes = bytes.saturating_add(work.bytes_sent);
+        }
+    }
+    let links = Vec::from_iter(bytes_by_link.iter().map(|(link, bytes)| format!("{link} {}", format_bytes(*bytes))));
+    format!("links: {}\n", links.join(", "))
 }
 
 /// Returns whether any node but the Leader has worked on the query.
@@ -209,6 +224,15 @@ pub fn format_route(footer: &Footer, route: &[NodeId]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn link_carries_the_rows_of_all_nodes_behind_it() {
+        let work = [("A", 0), ("AE", 100), ("AED", 20), ("AEDB", 3)].map(|(route, bytes_sent)| {
+            let route = Vec::from_iter(route.chars().map(|id| NodeId::from(id.to_string().as_str())));
+            NodeWork { bytes_sent, ..NodeWork::new(route[route.len() - 1].clone(), route) }
+        });
+        assert_eq!(render_links(&work), "links: A-E 123 B, B-D 3 B, D-E 23 B\n");
+    }
 
     #[test]
     fn bar_position_matches_its_interval() {

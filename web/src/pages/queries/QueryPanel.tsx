@@ -60,6 +60,7 @@ export function QueryPanel({ id }: { id: string }) {
             Scanned: count(query.rows_scanned, "row"),
             ...(query.shuffles.length > 0 && { Shuffled: bytes(sum(query.scans, (scan) => scan.bytes_sent)) }),
             Returned: count(query.rows, "row"),
+            ...linkFigures(query),
           }}
         />
         <Timeline query={query} />
@@ -74,6 +75,18 @@ export function QueryPanel({ id }: { id: string }) {
       </Scroll>
     </Card>
   );
+}
+
+/** Returns the rows that were sent over each link, before any compression or merging on the way. */
+function linkFigures({ scans }: QueryDetail): Record<string, string> {
+  const sent = new Map<string, number>();
+  for (const { route, bytes_sent } of scans) {
+    for (let hop = 1; hop < route.length; hop++) {
+      const label = `Link ${[route[hop - 1], route[hop]].sort().join("–")}`;
+      sent.set(label, (sent.get(label) ?? 0) + bytes_sent);
+    }
+  }
+  return Object.fromEntries([...sent].sort().map(([label, total]) => [label, bytes(total)]));
 }
 
 function Chunks({ query: { chunks, chunk_count } }: { query: QueryDetail }) {
