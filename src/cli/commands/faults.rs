@@ -5,13 +5,14 @@
 //! and paused with signals. Delays and cut links are recorded in a file that the nodes read; see [`InjectedFaults`].
 
 use std::io;
+use std::num::NonZeroU32;
 use std::time::Duration;
 
 use overlay_config::{Config, ProcessConfig};
 use overlay_core::ids::join_ids;
 use overlay_core::{Link, NodeId};
 use overlay_host::os;
-use overlay_runtime::injected_faults::{InjectedFaults, POLL_INTERVAL};
+use overlay_runtime::injected_faults::{InjectedFaults, POLL_INTERVAL, SlowLink};
 use overlay_runtime::state_dir;
 
 use super::{FaultCommand, up};
@@ -36,8 +37,15 @@ pub fn run(global_args: &GlobalArgs, command: &FaultCommand) -> Result<Exit, Cli
         FaultCommand::Pause { id } => pause(&target, &target.configured_node_id(id)?, &flag)?,
         FaultCommand::Resume { id } => resume(&target, &target.configured_node_id(id)?)?,
         FaultCommand::Restart { id } => restart(global_args, &target, &target.configured_node_id(id)?)?,
-        FaultCommand::Slow { id, delay } => slow(&target, &target.configured_node_id(id)?, *delay, &flag)?,
-        FaultCommand::Cut { link } => cut(&target, link, &flag)?,
+        FaultCommand::Slow { id, delay, rate: None } if !is_link(&target, id) => {
+            slow(&target, &target.configured_node_id(id)?, *delay, &flag)?
+        }
+        FaultCommand::Slow { id, delay, rate } => {
+            // A delay is at most a minute.
+            let fault = SlowLink { delay_ms: delay.as_millis() as u32, kbit_per_s: *rate };
+            slow_link(&target, &parse_link(&target, id)?, fault, &flag)?
+        }
+        FaultCommand::Cut { link } => cut(&target, &parse_link(&target, link)?, &flag)?,
         FaultCommand::Heal => heal(&target, &flag)?,
     };
     println!("{message}");
@@ -158,7 +166,33 @@ fn slow(target: &Target, id: &NodeId, delay: Duration, config_flag: &str) -> Res
     })
 }
 
-fn cut(target: &Target, link: &str, config_flag: &str) -> Result<String, CliError> {
+fn slow_link(target: &Target, link: &Link, fault: SlowLink, config_flag: &str) -> Result<String, CliError> {
+    if !target.config.links().contains(link) {
+        let hint = format!("`overlay{config_flag} inspect peers` lists the links");
+        return Err(CliError::new(Exit::USAGE, format!("there is no configured link {link}")).hint(hint));
+    }
+    update_faults(target, |faults| faults.slow_link(link, fault))?;
+    if fault == SlowLink::default() {
+        return Ok(format!("the link {link} is no longer slowed"));
+    }
+    Ok(format!(
+        "the link {link} is {fault}\nin a few seconds, queries avoid it where they can; see `routes` and `links` in \
+         their footers\nrestore it with `overlay{config_flag} fault heal`"
+    ))
+}
+
+/// Parses a rate in Mbit/s, and returns it in kbit/s.
+pub fn parse_rate(text: &str) -> Result<NonZeroU32, String> {
+    let mbit_per_s = text.parse::<f64>().ok().filter(|rate| (0.1..=10_000.0).contains(rate));
+    let rate = mbit_per_s.and_then(|rate| NonZeroU32::new((rate * 1e3).round() as u32));
+    rate.ok_or_else(|| "expected a number from 0.1 to 10000, in Mbit/s".to_owned())
+}
+
+fn is_link(target: &Target, name: &str) -> bool {
+    name.contains('-') && target.configured_node_id(name).is_err()
+}
+
+fn parse_link(target: &Target, link: &str) -> Result<Link, CliError> {
     let ends = link.split_once('-').ok_or_else(|| {
         CliError::new(Exit::USAGE, format!("invalid link {link:?}")).hint("specify two node ids, such as A-B")
     })?;
@@ -170,10 +204,15 @@ fn cut(target: &Target, link: &str, config_flag: &str) -> Result<String, CliErro
             format!("{a} has no link to itself; specify two different nodes, such as A-B"),
         ));
     }
-    update_faults(target, |faults| faults.cut(&Link::between(&a, &b)))?;
+    Ok(Link::between(&a, &b))
+}
+
+fn cut(target: &Target, link: &Link, config_flag: &str) -> Result<String, CliError> {
+    let (a, b) = link.ends();
+    update_faults(target, |faults| faults.cut(link))?;
     // Until the nodes have read the file, the next command's query could still cross the link.
     std::thread::sleep(2 * POLL_INTERVAL);
-    if !target.config.links().contains(&Link::between(&a, &b)) {
+    if !target.config.links().contains(link) {
         return Ok(format!("{a} and {b} have no configured link, and now cannot adopt one either"));
     }
     Ok(format!(

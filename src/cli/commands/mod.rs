@@ -392,13 +392,16 @@ pub enum FaultCommand {
         /// Node id
         id: String,
     },
-    /// Delay a node's messages to and from other nodes
+    /// Delay the messages of a node or a link, and limit the rate of a link
     Slow {
-        /// Node id
+        /// Node id, or the two ids of a link, such as A-B
         id: String,
         /// Delay of up to a minute, such as 200ms; 0s removes it
         #[arg(value_parser = parse_delay, allow_hyphen_values = true)]
         delay: Duration,
+        /// Rate of the link's scans and replicas, from 0.1 to 10000 Mbit/s
+        #[arg(long, value_name = "MBIT_PER_S", value_parser = faults::parse_rate)]
+        rate: Option<std::num::NonZeroU32>,
     },
     /// Cut the link between two nodes
     Cut {

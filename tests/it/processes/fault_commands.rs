@@ -109,6 +109,9 @@ fn injected_faults_are_reported_and_healed() {
     assert_ne!(sandbox.pid("F"), pid);
     sandbox.run_expecting(&["cut", "A-X"], 2, &["no node \"X\""]);
     sandbox.run_expecting(&["slow", "A", "soon"], 2, &["200ms"]);
+    sandbox.run_expecting(&["slow", "A", "1s", "--rate", "1"], 2, &["such as A-B"]);
+    sandbox.run_expecting(&["slow", "A-B", "1s", "--rate", "0"], 2, &["0.1 to 10000"]);
+    sandbox.run_expecting(&["slow", "A-F", "1s"], 2, &["no configured link A-F"]);
     sandbox.run_expecting(&["down"], 0, &[]);
     up.wait();
 

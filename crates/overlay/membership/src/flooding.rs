@@ -46,6 +46,8 @@ struct Neighbor {
     /// The round-trip time, as a moving average over about the last four calls.
     round_trip: Option<Duration>,
     meter: LinkMeter,
+    /// The cost of a fault that has been injected.
+    injected_cost: LinkCost,
     /// The nonce of the process that responded last.
     process_nonce: Option<u64>,
     is_over_unix_socket: bool,
@@ -238,11 +240,14 @@ impl NeighborTable {
         self.links.get(neighbor).is_some_and(|entry| entry.is_over_unix_socket)
     }
 
-    /// Returns the cost of each of `links` that leaves the host.
-    pub(crate) fn costs(&self, links: &[NodeId]) -> BTreeMap<NodeId, LinkCost> {
+    /// Returns the cost of each of `links` that leaves the host, or has been slowed. On one machine, only a lack of CPU time
+    /// makes other calls slow.
+    pub(crate) fn costs(&self, links: &[NodeId], is_one_machine: bool) -> BTreeMap<NodeId, LinkCost> {
         let mut costs = BTreeMap::new();
         for (id, entry) in self.links.iter().filter(|(id, _)| links.contains(id)) {
-            if !entry.is_over_unix_socket {
+            if entry.injected_cost != LinkCost::default() {
+                costs.insert(id.clone(), entry.injected_cost);
+            } else if !is_one_machine && !entry.is_over_unix_socket {
                 costs.insert(id.clone(), entry.meter.cost().at_least_lan());
             }
         }
@@ -398,6 +403,13 @@ impl Membership {
         // Waiting for the next tick would delay a failover by up to a second.
         if went_down || (is_down && *neighbor == self.leader().id) {
             self.announce_self();
+        }
+    }
+
+    /// Sets the cost that a fault has given to a link. The default ends that.
+    pub fn set_injected_cost(&self, neighbor: &NodeId, cost: LinkCost) {
+        if let Some(entry) = self.lock().neighbors.links.get_mut(neighbor) {
+            entry.injected_cost = cost;
         }
     }
 

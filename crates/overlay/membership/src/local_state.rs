@@ -192,8 +192,7 @@ impl Membership {
         let problems = self.state_dir.disk().problems();
         let own_announcement = Announcement {
             socket_links: links.iter().filter(|id| state.neighbors.is_over_unix_socket(id)).cloned().collect(),
-            // On one machine, only a lack of CPU time makes calls slow.
-            link_costs: if self.config.is_on_loopback() { BTreeMap::new() } else { state.neighbors.costs(&links) },
+            link_costs: state.neighbors.costs(&links, self.config.is_on_loopback()),
             links,
             is_disk_full: self.state_dir.disk().is_full(),
             refuses_readings: problems.has(ProblemKind::Storage) || problems.has(ProblemKind::Write),

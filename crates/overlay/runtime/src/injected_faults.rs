@@ -4,17 +4,19 @@
 //! Faults apply only if the configuration key `faults` is set, which is allowed only for a cluster on one machine.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
 use std::io::{self, ErrorKind};
+use std::num::NonZeroU32;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
+use std::{fmt, fs};
 
+use overlay_cluster::routing::LinkCost;
 use overlay_config::Config;
 use overlay_core::{Link, NodeId};
 use overlay_storage::Disk;
 use overlay_transport::connector::SharedConnector;
-use overlay_transport::fault_injection::{FaultyConnector, LinkFault};
+use overlay_transport::fault_injection::{FaultSource, FaultyConnector, LinkFault};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
@@ -22,7 +24,7 @@ const FILE_NAME: &str = "lessons.json";
 /// How often a node reads the file.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The injected faults: cut links, and slow or paused nodes.
+/// The injected faults: cut or slow links, and slow or paused nodes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InjectedFaults {
     cut: BTreeSet<(NodeId, NodeId)>,
@@ -31,6 +33,34 @@ pub struct InjectedFaults {
     /// The paused processes. This is for display only; nodes do not act on it.
     #[serde(default)]
     paused: BTreeSet<NodeId>,
+    /// By the name of the link, such as `A-B`.
+    #[serde(default)]
+    slow_links: BTreeMap<String, SlowLink>,
+}
+
+/// The delay and the rate of a link.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SlowLink {
+    /// The time that is added to each round trip.
+    pub delay_ms: u32,
+    /// The rate in each direction, or `None` if it is not limited.
+    pub kbit_per_s: Option<NonZeroU32>,
+}
+
+impl SlowLink {
+    fn per_mb(self) -> Duration {
+        self.kbit_per_s.map_or(Duration::ZERO, |rate| Duration::from_secs(8_000) / rate.get())
+    }
+}
+
+impl fmt::Display for SlowLink {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "delayed by {} ms", self.delay_ms)?;
+        match self.kbit_per_s {
+            Some(rate) => write!(f, " and limited to {} Mbit/s", f64::from(rate.get()) / 1e3),
+            None => Ok(()),
+        }
+    }
 }
 
 fn path(config: &Config) -> PathBuf {
@@ -81,12 +111,21 @@ impl InjectedFaults {
         };
     }
 
+    /// Slows a link in both directions. The default removes the fault.
+    pub fn slow_link(&mut self, link: &Link, fault: SlowLink) {
+        match fault == SlowLink::default() {
+            true => self.slow_links.remove(&link.to_string()),
+            false => self.slow_links.insert(link.to_string(), fault),
+        };
+    }
+
     /// Describes the faults, such as `A-B cut, C delayed by 200 ms`. Returns `None` if there are none.
     pub fn describe(&self) -> Option<String> {
         let cut = self.cut.iter().map(|(a, b)| format!("{a}-{b} cut"));
         let paused = self.paused.iter().map(|node| format!("{node} paused"));
-        let faults: Vec<String> =
-            cut.chain(paused).chain(self.slow.iter().map(|(node, ms)| format!("{node} delayed by {ms} ms"))).collect();
+        let slow = self.slow.iter().map(|(node, ms)| format!("{node} delayed by {ms} ms"));
+        let slow_links = self.slow_links.iter().map(|(link, fault)| format!("{link} {fault}"));
+        let faults: Vec<String> = cut.chain(paused).chain(slow).chain(slow_links).collect();
         (!faults.is_empty()).then(|| faults.join(", "))
     }
 
@@ -104,11 +143,20 @@ impl InjectedFaults {
     pub fn fault_between(&self, a: &NodeId, b: &NodeId) -> LinkFault {
         let link = Link::between(a, b);
         let (low, high) = link.ends();
-
+        let slow_link = self.slow_link_of(&link);
+        let nodes_ms = self.delay_ms(low).saturating_add(self.delay_ms(high));
         LinkFault {
             is_cut: self.cut.contains(&(low.clone(), high.clone())),
-            delay: Duration::from_millis(self.delay_ms(low).saturating_add(self.delay_ms(high))),
+            delay: Duration::from_millis(nodes_ms.saturating_add(slow_link.delay_ms.into())),
+            per_mb: slow_link.per_mb(),
         }
+    }
+
+    fn slow_link_of(&self, link: &Link) -> SlowLink {
+        if self.slow_links.is_empty() {
+            return SlowLink::default();
+        }
+        self.slow_links.get(&link.to_string()).copied().unwrap_or_default()
     }
 }
 
@@ -119,13 +167,22 @@ pub struct ActiveFaults(Arc<Mutex<InjectedFaults>>);
 impl ActiveFaults {
     /// Wraps a connector so that connections between two nodes are subject to the active faults.
     pub fn wrap_connector(&self, me: &NodeId, peer: &NodeId, connector: SharedConnector) -> SharedConnector {
+        Arc::new(FaultyConnector { connector, current_fault: self.source(me, peer) })
+    }
+
+    /// Returns a function that looks up the active fault between two nodes.
+    pub fn source(&self, me: &NodeId, peer: &NodeId) -> FaultSource {
         let active = self.clone();
         let me = me.clone();
         let peer = peer.clone();
-        Arc::new(FaultyConnector {
-            connector,
-            current_fault: Arc::new(move || active.0.lock().fault_between(&me, &peer)),
-        })
+        Arc::new(move || active.0.lock().fault_between(&me, &peer))
+    }
+
+    /// Returns the cost that a link has been given. A measurement would take a minute to follow it.
+    pub fn link_cost(&self, me: &NodeId, peer: &NodeId) -> LinkCost {
+        let fault = self.0.lock().slow_link_of(&Link::between(me, peer));
+        // The lowest rate takes 8,000,000 ms.
+        LinkCost { round_trip_ms: fault.delay_ms, ms_per_mb: fault.per_mb().as_millis() as u32 }
     }
 
     /// Returns whether the link between two nodes is cut.

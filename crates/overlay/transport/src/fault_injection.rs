@@ -1,7 +1,8 @@
 //! Injects link failures and latency into connections, to show how a cluster responds.
 //!
 //! A cut connection behaves like an unplugged cable: no data arrives and the connection does not close. Pending data is
-//! delivered once the link is restored. A slow connection delays all data but does not limit its throughput.
+//! delivered once the link is restored. A slow connection delays all data. Its rate limits only the messages that pass a
+//! [`Throttle`], because heartbeats would wait for the megabytes that a socket on loopback holds.
 
 use std::collections::VecDeque;
 use std::io;
@@ -29,10 +30,32 @@ pub struct LinkFault {
     pub is_cut: bool,
     /// The delay added to all incoming data.
     pub delay: Duration,
+    /// The time that 10⁶ bytes take.
+    pub per_mb: Duration,
 }
 
 /// Returns the current fault. Called on every read and write.
 pub type FaultSource = Arc<dyn Fn() -> LinkFault + Send + Sync>;
+
+/// Lets the large messages of one link pass in turn, at the rate of its fault.
+pub struct Throttle {
+    current_fault: FaultSource,
+    turn: tokio::sync::Mutex<()>,
+}
+
+impl Throttle {
+    pub fn new(current_fault: FaultSource) -> Throttle {
+        Throttle { current_fault, turn: Default::default() }
+    }
+
+    /// Waits until a message of this size would have arrived.
+    pub async fn pass(&self, bytes: usize) {
+        if !(self.current_fault)().per_mb.is_zero() {
+            let _turn = self.turn.lock().await;
+            tokio::time::sleep((self.current_fault)().per_mb.mul_f64(bytes as f64 / 1e6)).await;
+        }
+    }
+}
 
 /// Wraps a connector so that faults can be injected into its connections.
 pub struct FaultyConnector {
@@ -209,6 +232,14 @@ mod tests {
         let mut rest = String::new();
         near.read_to_string(&mut rest).await.expect("the read succeeds");
         assert_eq!(rest, "ast words");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn messages_share_the_rate() {
+        let throttle = Throttle::new(Arc::new(|| LinkFault { per_mb: Duration::from_secs(8), ..LinkFault::default() }));
+        let start = Instant::now();
+        tokio::join!(throttle.pass(125_000), throttle.pass(250_000));
+        assert_eq!(start.elapsed(), Duration::from_secs(3));
     }
 
     #[tokio::test(start_paused = true)]

@@ -12,6 +12,7 @@ use overlay_runtime::injected_faults::ActiveFaults;
 use overlay_transport::channel::AddressResolver;
 use overlay_transport::cluster_key::ClusterKey;
 use overlay_transport::connector::{Connection, SharedConnector};
+use overlay_transport::fault_injection::Throttle;
 use overlay_transport::services::{Hello, LinkKind};
 use tokio::sync::mpsc;
 
@@ -26,7 +27,7 @@ pub struct Dialer {
     /// Receives each spare of this node when its neighbour begins to use it.
     pub(crate) reversed: mpsc::Sender<Connection>,
     hello: Hello,
-    faults: Option<ActiveFaults>,
+    pub(crate) faults: Option<ActiveFaults>,
 }
 
 impl Dialer {
@@ -64,7 +65,8 @@ impl Dialer {
     /// Returns the lazy connection of a link. The peer's address is looked up when the connection is dialled.
     pub fn link(&self, peer: &NodeId) -> PeerLink {
         let (connector, address, key) = self.connection_parts(peer);
-        PeerLink::new(connector, address, key)
+        let throttle = self.faults.as_ref().map(|faults| Throttle::new(faults.source(&self.hello.process_id, peer)));
+        PeerLink::new(connector, address, key).with_throttle(throttle.map(Arc::new))
     }
 
     /// Returns what a connection to a peer needs, if it must not be relayed. The connector applies any injected faults.

@@ -117,6 +117,9 @@ async fn call_neighbor(
         loop {
             // Clear the notification before reading, so that a change in between triggers the next round.
             let _ = wakeup.notified().now_or_never();
+            if let Some(faults) = &dialer.faults {
+                membership.set_injected_cost(&neighbor, faults.link_cost(membership.me(), &neighbor));
+            }
             let outgoing = membership.next_outgoing(&neighbor);
             let sent_at = Instant::now();
             match link.announce(outgoing.update.clone(), CALL_TIMEOUT).await {

@@ -21,6 +21,7 @@ use overlay_transport::cluster_key::ClusterKey;
 use overlay_transport::connector::SharedConnector;
 use overlay_transport::convert::Wire;
 use overlay_transport::convert::replica::replica_fragment_from_wire;
+use overlay_transport::fault_injection::Throttle;
 use overlay_transport::grpc_status::{call_with_timeout, from_status, timeout_failure};
 use overlay_transport::services::{
     AnnounceResponse, AnnouncementBatch, FetchRequest, ForwardedRows, Hello, HelloResponse, LogCall, LogReply,
@@ -29,10 +30,10 @@ use overlay_transport::services::{
 use overlay_transport::wire::peer_client::PeerClient;
 use overlay_transport::{MESSAGE_BYTES_MAX, wire};
 use parking_lot::RwLock;
-use tonic::Request;
 use tonic::codec::CompressionEncoding;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
+use tonic::{Request, Status, Streaming};
 
 use crate::convert_scan::{scan_message_from_wire, scan_request_to_wire, share_to_wire, usage_to_wire};
 
@@ -48,6 +49,7 @@ pub struct PeerLink {
     key: ClusterKey,
     /// Set when the connection is considered dead.
     abandoned: CancelToken,
+    throttle: Option<Arc<Throttle>>,
 }
 
 impl PeerLink {
@@ -58,12 +60,30 @@ impl PeerLink {
             .accept_compressed(CompressionEncoding::Gzip)
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX);
-        PeerLink { client, connector, address, key, abandoned: CancelToken::default() }
+        PeerLink { client, connector, address, key, abandoned: CancelToken::default(), throttle: None }
+    }
+
+    /// Applies an injected rate to the scans and replicas that arrive.
+    pub(crate) fn with_throttle(self, throttle: Option<Arc<Throttle>>) -> PeerLink {
+        PeerLink { throttle, ..self }
+    }
+
+    fn throttled<T: prost::Message + 'static>(&self, replies: Streaming<T>) -> BoxStream<'static, Result<T, Status>> {
+        let Some(throttle) = self.throttle.clone() else { return replies.boxed() };
+        let delayed = replies.then(move |reply| {
+            let throttle = Arc::clone(&throttle);
+            async move {
+                throttle.pass(reply.as_ref().map_or(0, T::encoded_len)).await;
+                reply
+            }
+        });
+        delayed.boxed()
     }
 
     /// Returns a link to the same neighbour over a new connection, unaffected by calls stalled on the old one.
     pub fn with_new_connection(&self) -> PeerLink {
         PeerLink::new(Arc::clone(&self.connector), Arc::clone(&self.address), self.key.clone())
+            .with_throttle(self.throttle.clone())
     }
 
     /// Fails the scans in progress on this connection without waiting for its keepalive timeout. Use
@@ -92,16 +112,17 @@ impl PeerLink {
     pub async fn fetch(&self, request: FetchRequest, fragment_timeout: Duration) -> Result<ReplicaStream, Failure> {
         let mut client = self.client.clone();
         let fragments = call_with_timeout(fragment_timeout, client.fetch_partition(request.into_wire())).await?;
-        let next_fragment = move |mut fragments: tonic::Streaming<wire::ReplicaFragment>| async move {
-            let fragment = match tokio::time::timeout(fragment_timeout, fragments.message()).await {
-                Ok(Ok(fragment)) => replica_fragment_from_wire(fragment?),
-                Ok(Err(status)) => Err(from_status(&status)),
+        let next_fragment = move |mut fragments: BoxStream<'static, Result<wire::ReplicaFragment, Status>>| async move {
+            let fragment = match tokio::time::timeout(fragment_timeout, fragments.next()).await {
+                Ok(Some(Ok(fragment))) => replica_fragment_from_wire(fragment),
+                Ok(Some(Err(status))) => Err(from_status(&status)),
+                Ok(None) => return None,
                 Err(_) => Err(timeout_failure(fragment_timeout)),
             };
             Some((fragment, fragments))
         };
         // The stream does not end after an error; consumers stop at the first one.
-        Ok(stream::unfold(fragments, next_fragment).boxed())
+        Ok(stream::unfold(self.throttled(fragments), next_fragment).boxed())
     }
 
     /// Lists the replicas in the neighbour's directory.
@@ -175,7 +196,7 @@ impl PeerLink {
         let opened = opened.map_err(|_| {
             RemoteError::new(FailureKind::DeadlineExceeded, "no response to the scan request before the deadline")
         })?;
-        let replies = opened.map_err(remote_error)?.into_inner();
+        let replies = self.throttled(opened.map_err(remote_error)?.into_inner());
         let messages = replies.map(|reply| {
             scan_message_from_wire(reply.map_err(remote_error)?)
                 .map_err(|failure| RemoteError::new(FailureKind::DataLoss, failure.message))
