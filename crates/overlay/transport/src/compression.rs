@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use axum::http::{HeaderMap, HeaderValue, Response};
+use axum::http::{HeaderMap, HeaderValue, Response, header};
 use bytes::{Bytes, BytesMut};
 use flate2::Compression;
 use flate2::write::GzEncoder;
@@ -33,7 +33,7 @@ const MESSAGE_BYTES_MIN: usize = 1 << 10;
 /// A message begins with a flag that says whether it is compressed, and with its length in four bytes.
 const PREFIX_BYTES: usize = 5;
 
-/// Measures how long the writes to one socket wait.
+/// Measures how long the writes to one connection wait.
 #[derive(Debug, Default)]
 pub(crate) struct SendMeter(Mutex<Waits>);
 
@@ -45,24 +45,24 @@ struct Waits {
 }
 
 impl SendMeter {
-    /// Records the outcome of a write.
-    pub fn record(&self, written: &Poll<io::Result<usize>>) {
+    /// Records the bytes that a write or a flush has taken, or that it must wait.
+    pub fn record(&self, written: Poll<usize>) {
         let mut waits = self.0.lock();
-        let Poll::Ready(result) = written else {
+        let Poll::Ready(bytes) = written else {
             waits.blocked_since.get_or_insert_with(Instant::now);
             return;
         };
         if let Some(since) = waits.blocked_since.take() {
             waits.time += since.elapsed();
         }
-        waits.bytes += result.as_ref().unwrap_or(&0);
+        waits.bytes += bytes;
         if waits.bytes >= 2 * HALF_LIFE_BYTES {
             waits.bytes /= 2;
             waits.time /= 2;
         }
     }
 
-    fn is_slow(&self) -> bool {
+    pub fn is_slow(&self) -> bool {
         let waits = self.0.lock();
         let current_wait = waits.blocked_since.map_or(Duration::ZERO, |since| since.elapsed());
         waits.bytes < MEASURED_BYTES_MIN || waits.time + current_wait > SLOW_PER_MB.mul_f64(waits.bytes as f64 / 1e6)
@@ -75,8 +75,13 @@ pub(crate) fn is_offered(headers: &HeaderMap) -> bool {
     codings.is_some_and(|codings| codings.split(',').any(|coding| coding.trim() == "gzip"))
 }
 
-/// Returns a gRPC response whose messages are compressed whenever `meter` finds the connection slow.
+/// Returns a gRPC response whose messages are compressed whenever `meter` finds the connection slow. Any other
+/// response, such as the text for an unknown path, is unchanged.
 pub(crate) fn compress(mut response: Response<Body>, meter: Arc<SendMeter>) -> Response<Body> {
+    let content_type = response.headers().get(header::CONTENT_TYPE);
+    if !content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc")) {
+        return response;
+    }
     response.headers_mut().insert("grpc-encoding", HeaderValue::from_static("gzip"));
     response
         .map(|body| Body::new(Messages { body, meter, rest: Bytes::new(), unchanged: 0, collected: BytesMut::new() }))
@@ -177,9 +182,9 @@ mod tests {
     /// Sends a megabyte in ten writes, each of which waits for a time.
     async fn send_megabyte(meter: &SendMeter, wait_ms: u64) {
         for _ in 0..10 {
-            meter.record(&Poll::Pending);
+            meter.record(Poll::Pending);
             tokio::time::advance(Duration::from_millis(wait_ms)).await;
-            meter.record(&Poll::Ready(Ok(100_000)));
+            meter.record(Poll::Ready(100_000));
         }
     }
 
@@ -198,6 +203,12 @@ mod tests {
         assert!(!meter.is_slow());
     }
 
+    #[tokio::test]
+    async fn text_is_not_taken_for_messages() {
+        let body = compress(Response::new(Body::new("not found".to_owned())), Arc::default()).into_body();
+        assert_eq!(axum::body::to_bytes(axum::body::Body::new(body), 100).await.unwrap(), "not found");
+    }
+
     /// Returns the bytes that are sent for `values`, if these arrive in frames of `frame_bytes`. tonic must read them.
     async fn sent_bytes(values: &[Vec<u8>], frame_bytes: usize, meter: &Arc<SendMeter>) -> usize {
         let mut framed = Vec::new();
@@ -209,7 +220,11 @@ mod tests {
         }
         let frames = Vec::from_iter(framed.chunks(frame_bytes).map(|frame| Ok::<_, Infallible>(frame.to_vec())));
         let body = Body::new(axum::body::Body::from_stream(futures::stream::iter(frames)));
-        let body = compress(Response::new(body), Arc::clone(meter)).into_body();
+        let body = compress(
+            Response::builder().header(header::CONTENT_TYPE, "application/grpc").body(body).unwrap(),
+            Arc::clone(meter),
+        )
+        .into_body();
         let sent = axum::body::to_bytes(axum::body::Body::new(body), usize::MAX).await.unwrap();
 
         let decoder = ProstCodec::<Vec<u8>, Vec<u8>>::default().decoder();

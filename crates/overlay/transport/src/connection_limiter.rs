@@ -250,7 +250,9 @@ impl ConnectionLease {
 
     /// Returns the time that a million bytes of large responses have taken since the last result, if enough were sent.
     pub fn measure_transfer(&self) -> Option<Duration> {
-        self.interleaver().measure()
+        let per_mb = self.interleaver().measure()?;
+        // Responses also wait for a slow reader, which says nothing about the link.
+        Some(if self.send_meter().is_slow() { per_mb } else { Duration::ZERO })
     }
 
     pub(crate) fn successor(&self) -> &Mutex<Option<oneshot::Sender<Connection>>> {

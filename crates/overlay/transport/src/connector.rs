@@ -224,6 +224,17 @@ impl Connection {
         if has_hung_up && is_write { Poll::Ready(Ok(success)) } else { result }
     }
 
+    fn record_sent<T>(&self, result: &Poll<io::Result<T>>, bytes: fn(&T) -> usize) {
+        if let Some(lease) = &self.caller.lease
+            && self.caller.is_remote()
+        {
+            lease.send_meter().record(match result {
+                Poll::Ready(result) => Poll::Ready(result.as_ref().map_or(0, bytes)),
+                Poll::Pending => Poll::Pending,
+            });
+        }
+    }
+
     fn record_transfer(&mut self, result: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
         match &result {
             Poll::Ready(Ok(bytes)) => self.bytes_since_yield += bytes,
@@ -287,6 +298,7 @@ impl AsyncWrite for Connection {
         self.check_evicted(cx)?;
         ready!(self.poll_batch_write(buf.len(), cx));
         let written = self.stream.as_mut().poll_write(cx, buf);
+        self.record_sent(&written, |bytes| *bytes);
         let written = self.ignore_hang_up(written, buf.len());
         self.bytes_read_since_write = 0;
         self.record_transfer(written)
@@ -295,6 +307,7 @@ impl AsyncWrite for Connection {
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.check_evicted(cx)?;
         let flushed = self.stream.as_mut().poll_flush(cx);
+        self.record_sent(&flushed, |()| 0);
         self.ignore_hang_up(flushed, ())
     }
 
@@ -312,6 +325,7 @@ impl AsyncWrite for Connection {
         let bytes = buffers.iter().map(|buffer| buffer.len()).sum();
         ready!(self.poll_batch_write(bytes, cx));
         let written = self.stream.as_mut().poll_write_vectored(cx, buffers);
+        self.record_sent(&written, |bytes| *bytes);
         let written = self.ignore_hang_up(written, bytes);
         self.bytes_read_since_write = 0;
         self.record_transfer(written)

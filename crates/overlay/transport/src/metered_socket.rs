@@ -152,7 +152,6 @@ impl AsyncWrite for MeteredSocket {
     ) -> Poll<io::Result<usize>> {
         self.size_send_buffer(buffers.iter().map(|buffer| buffer.len()).sum());
         let written = Pin::new(self.stream()).poll_write_vectored(cx, buffers);
-        self.lease.send_meter().record(&written);
         if let Poll::Ready(Ok(bytes)) = written {
             self.output_bytes = SEND_BUFFER_BYTES.min(self.output_bytes + bytes);
         } else if written.is_pending() {
