@@ -94,16 +94,18 @@ impl ClusterKey {
 
     /// Fails unless the request carries this key, in its header or else as `password`. A node without a key accepts none.
     pub(super) fn check(&self, headers: &HeaderMap, password: Option<&str>) -> Result<(), Failure> {
-        let ring = self.0.read();
-        let mut accepted = ring.current.iter().chain(&ring.alternate);
         let message = match headers.get(HEADER).map(|value| value.as_bytes()).or(password.map(str::as_bytes)) {
-            Some(presented) if accepted.any(|key| constant_time_eq(presented, key.as_bytes())) => {
-                return Ok(());
-            }
+            Some(presented) if self.accepts(presented) => return Ok(()),
             Some(_) => "the call has the key of another cluster",
             None => "the call has no key, but it requires the cluster key",
         };
         Err(Failure::new(Reason::ClusterKey, message))
+    }
+
+    /// Returns whether a value of [`HEADER`] is a key that is accepted now.
+    pub fn accepts(&self, presented: &[u8]) -> bool {
+        let ring = self.0.read();
+        ring.current.iter().chain(&ring.alternate).any(|key| constant_time_eq(presented, key.as_bytes()))
     }
 
     /// Creates the token of an operator session that ends at the Unix time `expiry`. Every node that has the key can

@@ -18,7 +18,7 @@ use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_membership::Membership;
 use overlay_transport::access_policy::{RELAY_PATH, REVERSE_PATH};
-use overlay_transport::cluster_key::ClusterKey;
+use overlay_transport::cluster_key::{self, ClusterKey};
 use overlay_transport::connector::{Connection, Connector, SharedConnector};
 use overlay_transport::detour::{DirectFirst, SilentAddresses};
 use overlay_transport::grpc_status::to_status;
@@ -29,7 +29,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::dialer::Dialer;
-use crate::spares::{SpareConnector, Spares};
+use crate::spares::{Spare, SpareConnector, Spares};
 
 /// The time within which a relay reaches the destination. The first node gives up sooner.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -57,7 +57,8 @@ struct NextHop {
 impl Routes {
     pub fn new(membership: &Arc<Membership>, direct: SharedConnector, key: ClusterKey) -> Routes {
         let membership = Arc::downgrade(membership);
-        Routes { membership, direct, key, spares: Arc::default(), silent_addresses: SilentAddresses::default() }
+        let spares = Arc::new(Spares::new(key.clone()));
+        Routes { membership, direct, key, spares, silent_addresses: SilentAddresses::default() }
     }
 
     /// Returns a connector that falls back from `direct` to the spares of `neighbor`.
@@ -121,7 +122,7 @@ async fn serve(State(upgrades): State<Arc<Upgrades>>, head: Parts) -> Response {
     let outcome = async {
         let request = UpgradeRequest::parse(&head)?;
         match &request.upgrade {
-            Upgrade::Reverse { from } => Ok(upgrades.accept_spare(&request, from.clone())),
+            Upgrade::Reverse { from } => Ok(upgrades.accept_spare(&request, from.clone(), &head)),
             Upgrade::Relay { address, relays } => upgrades.relay(&request, address, *relays).await,
         }
     };
@@ -129,13 +130,16 @@ async fn serve(State(upgrades): State<Arc<Upgrades>>, head: Parts) -> Response {
 }
 
 impl Upgrades {
-    fn accept_spare(&self, request: &UpgradeRequest, from: NodeId) -> Response {
+    fn accept_spare(&self, request: &UpgradeRequest, from: NodeId, head: &Parts) -> Response {
+        let key = head.headers.get(cluster_key::HEADER).map_or(Vec::new(), |value| value.as_bytes().to_vec());
         let (response, connection) = request.accept();
         let routes = self.routes.clone();
         self.spawn(async move {
             let Ok(connection) = connection.await else { return };
             let Some(membership) = routes.membership.upgrade() else { return };
-            routes.spares.insert(from, connection.into_outgoing(), |id| membership.has_neighbor(id));
+            routes
+                .spares
+                .insert(from, Spare { connection: connection.into_outgoing(), key }, |id| membership.has_neighbor(id));
         });
         response
     }

@@ -15,6 +15,7 @@ use futures::FutureExt;
 use futures::future::{BoxFuture, join_all};
 use overlay_core::NodeId;
 use overlay_membership::Membership;
+use overlay_transport::cluster_key::ClusterKey;
 use overlay_transport::connector::{Connection, Connector};
 use overlay_transport::upgrade::Upgrade;
 use parking_lot::Mutex;
@@ -33,29 +34,39 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The spares that this node's neighbours have opened.
-#[derive(Default)]
 pub(crate) struct Spares {
+    key: ClusterKey,
     by_neighbor: Mutex<BTreeMap<NodeId, Stock>>,
     has_arrived: Notify,
+}
+
+pub(crate) struct Spare {
+    pub connection: Connection,
+    /// The key with which it was opened. Whoever has only a retired key must not be called with the new one.
+    pub key: Vec<u8>,
 }
 
 #[derive(Default)]
 struct Stock {
     /// The newest is last. It is the most likely to work after an outage.
-    connections: VecDeque<Connection>,
+    spares: VecDeque<Spare>,
     /// The time by which the last one that was taken should have been replaced.
     replaced_by: Option<Instant>,
 }
 
 impl Spares {
+    pub fn new(key: ClusterKey) -> Spares {
+        Spares { key, by_neighbor: Mutex::default(), has_arrived: Notify::new() }
+    }
+
     /// Adds a spare, and closes the oldest beyond [`SPARES_MAX`] and those of former neighbours.
-    pub fn insert(&self, from: NodeId, connection: Connection, is_neighbor: impl Fn(&NodeId) -> bool) {
+    pub fn insert(&self, from: NodeId, spare: Spare, is_neighbor: impl Fn(&NodeId) -> bool) {
         let mut by_neighbor = self.by_neighbor.lock();
-        let connections = &mut by_neighbor.entry(from).or_default().connections;
-        if connections.len() == SPARES_MAX {
-            connections.pop_front();
+        let spares = &mut by_neighbor.entry(from).or_default().spares;
+        if spares.len() == SPARES_MAX {
+            spares.pop_front();
         }
-        connections.push_back(connection);
+        spares.push_back(spare);
         by_neighbor.retain(|id, _| is_neighbor(id));
         self.has_arrived.notify_waiters();
     }
@@ -65,7 +76,7 @@ impl Spares {
         loop {
             let mut arrival = pin!(self.has_arrived.notified());
             arrival.as_mut().enable();
-            let replaced_by = match self.by_neighbor.lock().get_mut(neighbor).map(Stock::take) {
+            let replaced_by = match self.by_neighbor.lock().get_mut(neighbor).map(|stock| stock.take(&self.key)) {
                 Some(Ok(connection)) => return Ok(connection),
                 Some(Err(replaced_by)) => replaced_by,
                 None => None,
@@ -79,15 +90,15 @@ impl Spares {
 }
 
 impl Stock {
-    /// Takes the newest spare that is still open, or else returns `replaced_by`.
-    fn take(&mut self) -> Result<Connection, Option<Instant>> {
-        while let Some(mut connection) = self.connections.pop_back() {
+    /// Takes the newest spare that is still open and has an accepted key, or else returns `replaced_by`.
+    fn take(&mut self, cluster_key: &ClusterKey) -> Result<Connection, Option<Instant>> {
+        while let Some(Spare { mut connection, key }) = self.spares.pop_back() {
             // The other end sends nothing before the first request.
-            if connection.peek().now_or_never().is_none() {
-                self.replaced_by = Some(Instant::now() + OPEN_TIMEOUT);
+            let is_open = connection.peek().now_or_never().is_none();
+            self.replaced_by = is_open.then(|| Instant::now() + OPEN_TIMEOUT);
+            if is_open && cluster_key.accepts(&key) {
                 return Ok(connection);
             }
-            self.replaced_by = None;
         }
         Err(self.replaced_by)
     }
@@ -165,20 +176,27 @@ async fn open_until_taken(dialer: &Dialer, neighbor: &NodeId) -> io::Result<Conn
 
 #[cfg(test)]
 mod tests {
+    use overlay_transport::cluster_key::KeyStep;
     use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 
     use super::*;
 
+    fn key(digit: &str) -> ClusterKey {
+        ClusterKey::parse(&digit.repeat(64)).unwrap()
+    }
+
     /// Adds a spare of a node, where only B is a neighbour, and returns its other end.
     fn open(spares: &Spares, from: &str) -> DuplexStream {
         let (near, far) = duplex(16);
-        spares.insert(from.into(), Connection::new(near), |id| id.as_str() == "B");
+        spares.insert(from.into(), Spare { connection: Connection::new(near), key: vec![b'a'; 64] }, |id| {
+            id.as_str() == "B"
+        });
         far
     }
 
     #[tokio::test(start_paused = true)]
     async fn keeps_the_newest_spares_of_neighbours_and_skips_closed_ones() {
-        let spares = Spares::default();
+        let spares = Spares::new(key("a"));
         let mut stranger = open(&spares, "X");
         let mut ends = Vec::from_iter((0..=SPARES_MAX).map(|_| open(&spares, "B")));
         assert_eq!(stranger.read(&mut [0]).await.unwrap(), 0);
@@ -189,8 +207,18 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn spare_ends_with_its_key() {
+        let spares = Spares::new(key("a"));
+        let _ends = [open(&spares, "B"), open(&spares, "B")];
+        spares.key.rotate(KeyStep::Use, &key("b"));
+        assert!(spares.take(&"B".into()).await.is_ok());
+        spares.key.rotate(KeyStep::RetireOld, &key("b"));
+        assert!(spares.take(&"B".into()).await.is_err());
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn waits_only_for_a_replacement() {
-        let spares = Spares::default();
+        let spares = Spares::new(key("a"));
         let neighbor = "B".into();
         let start = Instant::now();
         assert!(spares.take(&neighbor).await.is_err());
