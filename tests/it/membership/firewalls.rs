@@ -5,6 +5,7 @@ use std::sync::Arc;
 use overlay_client::Client;
 use overlay_cluster::tables::ChangeId;
 use overlay_core::api::reason::Reason;
+use overlay_rpc::relay::CLIENT_RELAYS_MAX;
 use overlay_transport::access_policy::{RELAY_PATH, REVERSE_PATH};
 use overlay_transport::connector::{Connector, SharedConnector};
 use overlay_transport::credential::Credential;
@@ -129,6 +130,13 @@ fn relays_only_to_members_and_accepts_spares_only_with_the_key() {
         for relays in [0, RELAYS_MAX + 1] {
             assert_eq!(outcome(relay("b", relays), key).await, Some(Some(Reason::Malformed)));
         }
+        let mut relayed = Vec::new();
+        for _ in 0..CLIENT_RELAYS_MAX {
+            let connection = SimulatedNetwork.connect(format!("a:{PORT}")).await.unwrap();
+            relayed.push(relay("b", 1).request(connection, &Credential::default()).await.unwrap());
+        }
+        assert_eq!(outcome(relay("b", 1), &Credential::default()).await, Some(Some(Reason::NoLink)));
+        assert_eq!(outcome(relay("b", 1), key).await, None);
         let reverse = Upgrade::Reverse { from: "B".into() };
         assert_eq!(outcome(reverse.clone(), key).await, None);
         assert_eq!(outcome(reverse, &Credential::default()).await, Some(Some(Reason::ClusterKey)));

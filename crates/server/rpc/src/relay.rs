@@ -4,6 +4,7 @@
 //! connection from its neighbour, and checks the credential of each call.
 
 use std::io;
+use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -18,15 +19,18 @@ use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_membership::Membership;
 use overlay_transport::access_policy::{RELAY_PATH, REVERSE_PATH};
+use overlay_transport::authentication::valid_token;
 use overlay_transport::cluster_key::{self, ClusterKey};
 use overlay_transport::connector::{Connection, Connector, SharedConnector};
 use overlay_transport::detour::{DirectFirst, SilentAddresses};
 use overlay_transport::grpc_status::to_status;
+use overlay_transport::principal::Principal;
 use overlay_transport::upgrade::{RELAYS_MAX, Upgrade, UpgradeRequest};
 use parking_lot::Mutex;
 use tokio::io::copy_bidirectional_with_sizes;
+use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use crate::dialer::Dialer;
 use crate::spares::{Spare, SpareConnector, Spares};
@@ -35,6 +39,11 @@ use crate::spares::{Spare, SpareConnector, Spares};
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The buffer of a relayed connection, in each direction.
 const BUFFER_BYTES: usize = 32 << 10;
+/// The number of connections that a node relays for callers without the cluster key. One caller can nest any number of
+/// relays, and each holds a descriptor that the connection limiter does not count.
+pub const CLIENT_RELAYS_MAX: usize = 32;
+/// The interval at which the token of a relay is checked.
+const TOKEN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The ways in which this node reaches others. As a [`Connector`], it uses only spares and relays.
 #[derive(Clone)]
@@ -74,9 +83,12 @@ impl Routes {
 
     fn next_hop(&self, address: &str) -> io::Result<NextHop> {
         let no_route = || io::Error::other(format!("no links lead to a member at {address:.100}"));
-        // On one machine every node can be dialled, and a relay would make another user's call look like the owner's.
-        let membership = self.membership.upgrade().filter(|it| !it.config().is_on_loopback()).ok_or_else(no_route)?;
+        let membership = self.membership.upgrade().ok_or_else(no_route)?;
         let destination = membership.member_at(address).ok_or_else(no_route)?;
+        // A node on loopback would take the relayed connection for one of its own user, who may join without a token.
+        if membership.dial_address(&destination).is_none_or(|dialled| is_loopback(&dialled)) {
+            return Err(no_route());
+        }
         let neighbor = membership.next_hop(&destination).ok_or_else(no_route)?;
         let address = membership.dial_address(&neighbor).ok_or_else(no_route)?;
         Ok(NextHop { is_destination: neighbor == destination, neighbor, address })
@@ -89,6 +101,14 @@ impl Routes {
             return Ok(connection);
         }
         Upgrade::Relay { address, relays }.request(connection, &self.key.clone().into()).await
+    }
+}
+
+/// Returns whether `HOST:PORT` is reachable only from its own machine.
+fn is_loopback(address: &str) -> bool {
+    match address.parse::<SocketAddr>() {
+        Ok(address) => address.ip().to_canonical().is_loopback(),
+        Err(_) => address.starts_with("localhost:"),
     }
 }
 
@@ -110,11 +130,13 @@ struct Upgrades {
     routes: Routes,
     /// One for each upgraded connection, which the connection limiter bounds. They end with the server.
     tasks: Mutex<JoinSet<()>>,
+    client_slots: Arc<Semaphore>,
 }
 
 /// Returns the routes that reverse and relay connections.
 pub fn routes(dialer: &Dialer) -> Router {
-    let upgrades = Arc::new(Upgrades { routes: dialer.routes.clone(), tasks: Mutex::default() });
+    let client_slots = Arc::new(Semaphore::new(CLIENT_RELAYS_MAX));
+    let upgrades = Arc::new(Upgrades { routes: dialer.routes.clone(), tasks: Mutex::default(), client_slots });
     Router::new().route(REVERSE_PATH, any(serve)).route(RELAY_PATH, any(serve)).with_state(upgrades)
 }
 
@@ -123,7 +145,9 @@ async fn serve(State(upgrades): State<Arc<Upgrades>>, head: Parts) -> Response {
         let request = UpgradeRequest::parse(&head)?;
         match &request.upgrade {
             Upgrade::Reverse { from } => Ok(upgrades.accept_spare(&request, from.clone(), &head)),
-            Upgrade::Relay { address, relays } => upgrades.relay(&request, address, *relays).await,
+            Upgrade::Relay { address, relays } => {
+                upgrades.relay(&request, Principal::of(&head.extensions), address, *relays).await
+            }
         }
     };
     outcome.await.unwrap_or_else(|failure| to_status(failure).into_http())
@@ -144,7 +168,17 @@ impl Upgrades {
         response
     }
 
-    async fn relay(&self, request: &UpgradeRequest, address: &str, relays: u8) -> Result<Response, Failure> {
+    async fn relay(
+        &self,
+        request: &UpgradeRequest,
+        caller: &Principal,
+        address: &str,
+        relays: u8,
+    ) -> Result<Response, Failure> {
+        let slot = (*caller != Principal::Operator).then(|| Arc::clone(&self.client_slots).try_acquire_owned());
+        let slot = slot.transpose().map_err(|_| {
+            Failure::new(Reason::NoLink, format!("the node already relays {CLIENT_RELAYS_MAX} connections of clients"))
+        })?;
         let connect = async {
             let hop = self.routes.next_hop(address)?;
             timeout(CONNECT_TIMEOUT, self.routes.connect_through(hop, address.to_owned(), relays - 1)).await?
@@ -155,11 +189,17 @@ impl Upgrades {
         let (response, incoming) = request.accept();
         // The limiter closes idle connections first.
         let call = request.lease.begin_call();
+        let token_end =
+            wait_until_invalid(self.routes.membership.clone(), caller.token().map(|token| token.hash.clone()));
         self.spawn(async move {
-            let _call = call;
+            let _guards = (call, slot);
             let Ok(mut incoming) = incoming.await else { return };
             // Both ends notice a failure, because their connections close.
-            let _ = copy_bidirectional_with_sizes(&mut incoming, &mut outgoing, BUFFER_BYTES, BUFFER_BYTES).await;
+            tokio::select! {
+                biased;
+                _ = copy_bidirectional_with_sizes(&mut incoming, &mut outgoing, BUFFER_BYTES, BUFFER_BYTES) => {}
+                () = token_end => {}
+            }
         });
         Ok(response)
     }
@@ -168,5 +208,14 @@ impl Upgrades {
         let mut tasks = self.tasks.lock();
         while tasks.try_join_next().is_some() {}
         tasks.spawn(task);
+    }
+}
+
+/// Returns when the token with this hash has expired or been revoked, and never without one.
+async fn wait_until_invalid(membership: Weak<Membership>, hash: Option<String>) {
+    let Some(hash) = hash else { return std::future::pending().await };
+    let is_valid = |node: Arc<Membership>| valid_token(&node.tokens().table().read(), &hash, node.unix_time()).is_ok();
+    while membership.upgrade().is_some_and(is_valid) {
+        sleep(TOKEN_CHECK_INTERVAL).await;
     }
 }
