@@ -53,8 +53,6 @@ impl DirectFirst {
 
     /// Creates a connector whose detour leads through the member at `relay`, and from there along the cluster's links.
     pub fn through(direct: SharedConnector, relay: String, credential: Credential) -> DirectFirst {
-        // Without TLS, a reader is admitted by its host, and need not expose the key.
-        let credential = if direct.is_encrypted() { credential } else { Credential::default() };
         let detour = ThroughMember { direct: Arc::clone(&direct), relay, credential };
         DirectFirst::new(direct, Arc::new(detour), SilentAddresses::default())
     }
