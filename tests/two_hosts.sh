@@ -173,7 +173,10 @@ for host in $first $second; do
     while grep -q "too few replicas" <<<"$(on $host "overlay doctor")" && ((SECONDS < deadline)); do :; done
     check $host 0 "overlay doctor" "up in both directions: A–B A–E B–C B–D D–E E–F" "this host (±" \
         "B C D E F store their replicas on the same disk although they are on 2 hosts" "1 warning, 0 problems"
+    # The default strategy would read the rows on the Leader's host.
+    check $host 0 "overlay cluster control forwarding capacity"
     check $host 0 "overlay query --format csv -o rows.csv" "A → B" "A → E"
+    check $host 0 "overlay cluster control forwarding parallel"
     assert_equal $(($(wc -l <"$work_dir/$host/rows.csv") - 1)) "$all" "rows queried from $host"
     check $host 0 "overlay query PM2.5 --format csv -o rows.csv"
     assert_equal $(($(wc -l <"$work_dir/$host/rows.csv") - 1)) "$pm25_rows" "rows of PM2.5 queried from $host"

@@ -297,7 +297,7 @@ impl ResultStore {
         }
     }
 
-    /// Returns the results that are unread or being read, with their bytes in memory. The others are evicted first.
+    /// Returns the results that are unread or being read, with their bytes in memory. The others are kept only for retries.
     pub fn billable_results(&self) -> impl Iterator<Item = (QueryId, u64)> {
         let pending =
             self.results.iter().filter(|(id, entry)| !entry.result.is_fully_read() || self.readers.contains_key(id));
