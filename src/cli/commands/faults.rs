@@ -172,6 +172,7 @@ fn slow_link(target: &Target, link: &Link, fault: SlowLink, config_flag: &str) -
         return Err(CliError::new(Exit::USAGE, format!("there is no configured link {link}")).hint(hint));
     }
     update_faults(target, |faults| faults.slow_link(link, fault))?;
+    wait_for_nodes();
     if fault == SlowLink::default() {
         return Ok(format!("the link {link} is no longer slowed"));
     }
@@ -186,6 +187,11 @@ pub fn parse_rate(text: &str) -> Result<NonZeroU32, String> {
     let mbit_per_s = text.parse::<f64>().ok().filter(|rate| (0.1..=10_000.0).contains(rate));
     let rate = mbit_per_s.and_then(|rate| NonZeroU32::new((rate * 1e3).round() as u32));
     rate.ok_or_else(|| "expected a number from 0.1 to 10000, in Mbit/s".to_owned())
+}
+
+/// Waits until the nodes have read the file of faults, so that the next command's query finds the link changed.
+fn wait_for_nodes() {
+    std::thread::sleep(2 * POLL_INTERVAL);
 }
 
 fn is_link(target: &Target, name: &str) -> bool {
@@ -210,8 +216,7 @@ fn parse_link(target: &Target, link: &str) -> Result<Link, CliError> {
 fn cut(target: &Target, link: &Link, config_flag: &str) -> Result<String, CliError> {
     let (a, b) = link.ends();
     update_faults(target, |faults| faults.cut(link))?;
-    // Until the nodes have read the file, the next command's query could still cross the link.
-    std::thread::sleep(2 * POLL_INTERVAL);
+    wait_for_nodes();
     if !target.config.links().contains(link) {
         return Ok(format!("{a} and {b} have no configured link, and now cannot adopt one either"));
     }
