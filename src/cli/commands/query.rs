@@ -457,10 +457,7 @@ async fn query_leader(
         }
     }
     timing.total = started.elapsed();
-    let footer = stream.footer().cloned();
-    // The result is complete, so the Leader can release it.
-    stream.cancel().await;
-    finish_output(printer, footer)
+    finish_output(printer, stream.footer().cloned())
 }
 
 fn report_retry(failure: &Failure, delay: Duration) {
