@@ -398,6 +398,7 @@ fn slow_link_is_crossed_only_by_a_long_scan_with_a_small_result() {
 fn only_the_nearest_replica_depends_on_the_hosts_of_a_lan() {
     let rows = ScanSize { rows: 30_000, bytes: 400_000 };
     assert_eq!(two_hosts(LinkCost::LAN, "parallel", 0, rows), ["A → B: 40"]);
+    assert_eq!(two_hosts(LinkCost::LAN, "parallel", 0, ScanSize { rows: 20_000, bytes: 0 }), ["A → B: 40"]);
     let count = ScanSize { rows: 5_000_000, bytes: 0 };
     assert_eq!(two_hosts(LinkCost::LAN, "parallel", 0, count), ["A → B: 20", "A → B → C: 20"]);
     assert_eq!(two_hosts(LinkCost::LAN, "round_robin", 1, rows), ["A → B → C: 40"]);
