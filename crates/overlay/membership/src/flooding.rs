@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use overlay_cluster::routing::cost::LinkMeter;
 use overlay_cluster::routing::{Announcement, Announcements, LinkCost};
+use overlay_cluster::tables::{EntryPatch, Proposal, TableCatalog};
 use overlay_core::NodeId;
 use overlay_core::api::reason::Reason;
 use overlay_core::moment::Moment;
@@ -22,6 +23,8 @@ const DIGEST_MISMATCH_MAX: Duration = Duration::from_millis(500);
 /// No more announcements are added to a message once its [`partition_entry_count`] reaches this limit, which is about 3
 /// MB. Without it, the announcements of a few nodes with 10,000 partitions each would exceed the message size limit.
 const UPDATE_ENTRIES_MAX: usize = 100_000;
+/// The largest change of the catalog that is sent with the announcements. Several neighbours may send the same one.
+const PUSHED_BYTES_MAX: usize = 32 << 10;
 
 /// The state of this node's links, and the announcements that are queued for each.
 ///
@@ -61,6 +64,8 @@ struct Neighbor {
     /// announcement is delta-encoded against it, so that a change to one partition does not resend whole lists.
     sent: BTreeMap<NodeId, Announcement>,
     received: BTreeMap<NodeId, Announcement>,
+    /// This node's catalog when it prepared the last message.
+    sent_catalog: Option<Arc<TableCatalog>>,
     /// The time of the last failed call to the neighbour.
     last_failure_at: Option<Moment>,
 }
@@ -108,6 +113,8 @@ impl NeighborTable {
             incarnation,
             announcements: Default::default(),
             bases: Default::default(),
+            entries: Vec::new(),
+            proposal: Vec::new(),
         };
         let mut origins = Vec::new();
         if let Some(entry) = self.links.get_mut(neighbor) {
@@ -210,6 +217,7 @@ impl NeighborTable {
             entry.unsent.extend(outgoing.origins.into_iter().map(|(origin, _)| origin));
         }
         entry.last_failure_at = Some(now);
+        entry.sent_catalog = None;
         let was_live = entry.last_success_at.is_some();
         if is_down || !entry.is_live(now) {
             entry.last_success_at = None;
@@ -328,9 +336,29 @@ impl NeighborTable {
 
 impl Membership {
     /// Returns the next message for a neighbour. If nothing is queued, the empty message serves as a heartbeat.
+    ///
+    /// The message includes a small change of the catalog, which saves the round trips of a reconciliation.
     pub fn next_outgoing(&self, neighbor: &NodeId) -> OutgoingBatch {
-        let state = &mut *self.lock();
-        state.neighbors.next_outgoing(neighbor, &self.me, state.own.incarnation(), &state.announcements)
+        let mut guard = self.lock();
+        let state = &mut *guard;
+        let mut outgoing =
+            state.neighbors.next_outgoing(neighbor, &self.me, state.own.incarnation(), &state.announcements);
+        let catalog = Arc::clone(state.tables.catalog());
+        let Some(link) = state.neighbors.links.get_mut(neighbor) else { return outgoing };
+        let Some(earlier) = link.sent_catalog.replace(Arc::clone(&catalog)) else { return outgoing };
+        let Some(peer) = state.announcements.get(neighbor) else { return outgoing };
+        let lacks_commits = !state.has_same_commits(peer);
+        let proposal = catalog.proposal().map(Proposal::stamp);
+        let lacks_proposal = peer.sync.vote.ledger.proposal() != proposal;
+        drop(guard);
+
+        if lacks_commits {
+            outgoing.update.entries = unless_large(catalog.patches_since(&earlier));
+        }
+        if lacks_proposal && earlier.proposal().map(Proposal::stamp) != proposal {
+            outgoing.update.proposal = unless_large(catalog.proposal_patches());
+        }
+        outgoing
     }
 
     /// Registers a link that is not in the configuration.
@@ -443,6 +471,12 @@ impl Membership {
         let now = (self.clock)();
         self.lock().neighbors.live_process_nonce(neighbor, now)
     }
+}
+
+/// Returns all of `patches` or, beyond [`PUSHED_BYTES_MAX`], none.
+fn unless_large(patches: Vec<EntryPatch>) -> Vec<EntryPatch> {
+    let bytes: usize = patches.iter().map(EntryPatch::encoded_bytes).sum();
+    if bytes <= PUSHED_BYTES_MAX { patches } else { Vec::new() }
 }
 
 /// Estimates the size of an announcement in partition ids. A partition with its statistics counts as ten.

@@ -426,6 +426,8 @@ impl Membership {
         if is_incarnation_raised {
             self.raise_incarnation(incarnation);
         }
+        // A proposal is accepted only after the announcement of its ledger.
+        self.merge_tables(&update.entries, &update.proposal);
         if has_reconnected || has_new_announcement {
             self.announce_self();
         }

@@ -267,7 +267,7 @@ impl Membership {
         response
     }
 
-    fn merge_tables(&self, entries: &[EntryPatch], proposal: &[EntryPatch]) {
+    pub(crate) fn merge_tables(&self, entries: &[EntryPatch], proposal: &[EntryPatch]) {
         if entries.is_empty() && proposal.is_empty() {
             return;
         }

@@ -84,6 +84,10 @@ pub struct AnnouncementBatch {
     /// The base of each delta-encoded announcement, by origin. A delta contains only the changes since its base, which
     /// is the origin's previous announcement on this link and is identified by its sequence number.
     pub bases: BTreeMap<NodeId, u64>,
+    /// The entries that the sender has committed since its previous batch, if they are small.
+    pub entries: Vec<EntryPatch>,
+    /// Likewise, the entries of the proposal that it has accepted.
+    pub proposal: Vec<EntryPatch>,
 }
 
 /// The response to an [`AnnouncementBatch`].

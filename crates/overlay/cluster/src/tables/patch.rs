@@ -172,7 +172,7 @@ impl EntryPatch {
     }
 
     /// Returns an upper bound on the encoded size of the patch, in bytes.
-    pub(super) fn encoded_bytes(&self) -> usize {
+    pub fn encoded_bytes(&self) -> usize {
         // An upper bound for one stamp, receipt, tag or partition id.
         const ITEM_BYTES: usize = 128;
         let version_items: usize = self.versions.iter().map(|version| 1 + version.removed.len()).sum();

@@ -34,7 +34,7 @@ message! {
     }
     checked by check_newest_incarnation
 }
-message! { AnnouncementBatch as wire::AnnounceRequest { from, incarnation, announcements, bases } }
+message! { AnnouncementBatch as wire::AnnounceRequest { from, incarnation, announcements, bases, entries, proposal } }
 message! { AnnounceResponse as wire::AnnounceReply { resend, nonce, load, digest } }
 message! { Load as wire::Load { active, queued, capacity, service_ms } checked by check_load }
 message! {
