@@ -8,6 +8,7 @@
 //! - `simulation`: deterministic simulation with random faults.
 
 pub mod adopted_links;
+pub mod distance;
 pub mod failures;
 pub mod firewalls;
 pub mod joining;

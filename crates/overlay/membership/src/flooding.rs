@@ -23,13 +23,15 @@ const DIGEST_MISMATCH_MAX: Duration = Duration::from_millis(500);
 /// No more announcements are added to a message once its [`partition_entry_count`] reaches this limit, which is about 3
 /// MB. Without it, the announcements of a few nodes with 10,000 partitions each would exceed the message size limit.
 const UPDATE_ENTRIES_MAX: usize = 100_000;
+/// The [`partition_entry_count`] up to which a message is small, which is about 15 kB.
+const SMALL_ENTRIES_MAX: usize = 500;
 /// The largest change of the catalog that is sent with the announcements. Several neighbours may send the same one.
 const PUSHED_BYTES_MAX: usize = 32 << 10;
 
 /// The state of this node's links, and the announcements that are queued for each.
 ///
-/// Invariant: no queued announcement is lost. It leaves a neighbour's queue only to be sent in an [`OutgoingBatch`],
-/// and is queued again if that call fails.
+/// Invariant: no queued announcement is lost. It leaves a neighbour's queue only to be sent in an [`OutgoingBatch`]. If that
+/// call fails or is abandoned, a handshake follows, which queues all announcements again.
 pub(crate) struct NeighborTable {
     links: BTreeMap<NodeId, Neighbor>,
     /// The reason and the message with which a neighbour last rejected a link, for `status`.
@@ -70,9 +72,11 @@ struct Neighbor {
     last_failure_at: Option<Moment>,
 }
 
-/// A message for a neighbour, with the information needed to queue it again if sending fails.
+/// A message for a neighbour.
 pub struct OutgoingBatch {
     pub update: AnnouncementBatch,
+    /// Whether the next message can follow before the response. It would overtake a large one, and lack its bases.
+    pub is_small: bool,
     /// The origins in the message, each with the digest of the partition list that the neighbour will then have.
     origins: Vec<(NodeId, Option<u64>)>,
 }
@@ -117,8 +121,8 @@ impl NeighborTable {
             proposal: Vec::new(),
         };
         let mut origins = Vec::new();
+        let mut entry_count = 0;
         if let Some(entry) = self.links.get_mut(neighbor) {
-            let mut entry_count = 0;
             while entry_count < UPDATE_ENTRIES_MAX
                 && let Some(origin) = entry.unsent.pop_first()
             {
@@ -143,7 +147,7 @@ impl NeighborTable {
                 entry.wakeup.notify_one();
             }
         }
-        OutgoingBatch { update, origins }
+        OutgoingBatch { update, is_small: entry_count <= SMALL_ENTRIES_MAX, origins }
     }
 
     /// Records an incoming call. Returns whether it is the first within [`LINK_TIMEOUT`], or `None` if there is no
@@ -204,18 +208,9 @@ impl NeighborTable {
         Some(!was_live)
     }
 
-    /// Records a failed call and queues its announcements again. Returns whether the link went down.
-    fn record_failure(
-        &mut self,
-        neighbor: &NodeId,
-        outgoing: Option<OutgoingBatch>,
-        is_down: bool,
-        now: Moment,
-    ) -> bool {
+    /// Records a failed call. Returns whether the link went down.
+    fn record_failure(&mut self, neighbor: &NodeId, is_down: bool, now: Moment) -> bool {
         let Some(entry) = self.links.get_mut(neighbor) else { return false };
-        if let Some(outgoing) = outgoing {
-            entry.unsent.extend(outgoing.origins.into_iter().map(|(origin, _)| origin));
-        }
         entry.last_failure_at = Some(now);
         entry.sent_catalog = None;
         let was_live = entry.last_success_at.is_some();
@@ -418,12 +413,12 @@ impl Membership {
 
     /// Records a failed call. If `is_down` is set, the neighbour's process is not running and the link goes down
     /// immediately. So it does if the neighbour has missed its probes too, which a busy process does not.
-    pub fn announce_failed(&self, neighbor: &NodeId, outgoing: Option<OutgoingBatch>, is_down: bool) {
+    pub fn announce_failed(&self, neighbor: &NodeId, is_down: bool) {
         let now = (self.clock)();
         let went_down = {
             let state = &mut *self.lock();
             let is_lost = is_down || state.liveness.is_suspected(neighbor);
-            state.neighbors.record_failure(neighbor, outgoing, is_lost, now)
+            state.neighbors.record_failure(neighbor, is_lost, now)
         };
         if went_down {
             tracing::warn!(%neighbor, "link down");

@@ -108,6 +108,7 @@ use tokio::sync::{Notify, watch};
 
 pub use access_tokens::TokensHandle;
 pub use catalog::CatalogHandle;
+pub use flooding::OutgoingBatch;
 pub use inventories::has_stored_list;
 use lease::Lease;
 use liveness::LivenessTable;

@@ -4,13 +4,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::FutureExt;
+use futures::stream::FuturesOrdered;
+use futures::{FutureExt, StreamExt};
 use overlay_core::NodeId;
+use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::{FailureKind, Reason};
 use overlay_host::files;
-use overlay_membership::Membership;
+use overlay_membership::{Membership, OutgoingBatch};
 use overlay_runtime::periodic;
-use overlay_transport::services::LinkKind;
+use overlay_transport::services::{AnnounceResponse, HelloResponse, LinkKind};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -22,13 +24,17 @@ use crate::spares;
 pub(crate) const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(1);
 /// The timeout for one call. It is generous because a process on a busy machine may wait for the CPU.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
+/// The maximum number of announcing calls in progress on a link between hosts.
+const CALLS_MAX: usize = 16;
+/// The least time between overlapping calls, in which a burst of announcements collects into one.
+const CALL_INTERVAL_MIN: Duration = Duration::from_millis(2);
 /// The time after a handshake within which a neighbour that can dial this node calls back.
 const CALL_BACK_TIME: Duration = Duration::from_millis(900);
 /// The delay after a failed call.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// The delay after a rejection, which usually requires operator action.
 const REJECTION_RETRY_DELAY: Duration = Duration::from_secs(2);
-/// The maximum number of round trips in one reconciliation. More would delay the link's heartbeat.
+/// The maximum number of round trips in one reconciliation.
 const SHARED_ROUNDS_MAX: usize = 4;
 
 /// Maintains one link: a configured link until the node stops, and an adopted link until the peer rejects it or stays
@@ -59,15 +65,13 @@ async fn call_neighbor(
 ) -> String {
     let membership = &dialer.membership;
     let is_configured = kind == LinkKind::Configured;
-    let may_have_firewall = !membership.config().is_on_loopback();
     let down_after = membership.config().membership.probe_settings().down_after;
     // Do not wait for an adoption candidate that is unreachable.
     let mut unreachable_timeout = if kind == LinkKind::Adopted { Duration::ZERO } else { down_after };
     let mut last_success_at = Instant::now();
-    let wakeup = membership.link_notifier(&neighbor);
     // The previous connection, if it timed out. It stays open because its scans may only be waiting for a busy peer.
     let mut timed_out_link: Option<PeerLink> = None;
-    'greet: loop {
+    loop {
         let handshake = match link.hello(dialer.hello(kind), CALL_TIMEOUT).await {
             Ok(response) if response.process_id == neighbor => response,
             Ok(response) => {
@@ -78,7 +82,7 @@ async fn call_neighbor(
                 tracing::error!("{rejection}");
                 membership.link_rejected(None, rejection);
                 tokio::time::sleep(REJECTION_RETRY_DELAY).await;
-                continue 'greet;
+                continue;
             }
             Err(failure) => {
                 let is_rejected = matches!(failure.kind, FailureKind::FailedPrecondition | FailureKind::AlreadyExists);
@@ -97,7 +101,7 @@ async fn call_neighbor(
                     tracing::error!(%neighbor, %failure, "the neighbour rejected the link");
                     membership.link_rejected(failure.reason, format!("{neighbor} rejected the link: {failure}"));
                 }
-                membership.announce_failed(&neighbor, None, failure.kind == FailureKind::Unavailable);
+                membership.announce_failed(&neighbor, failure.kind == FailureKind::Unavailable);
                 // A new connection failed too. Abort the old one so that its scans fail over to other nodes now.
                 if let Some(previous) = timed_out_link.take() {
                     previous.abandon();
@@ -106,56 +110,121 @@ async fn call_neighbor(
                     timed_out_link = Some(replace_connection(&mut link, &neighbor, links));
                 }
                 tokio::time::sleep(if is_rejected { REJECTION_RETRY_DELAY } else { RETRY_DELAY }).await;
-                continue 'greet;
+                continue;
             }
         };
         membership.catch_up_incarnation(handshake.newest_incarnation);
         membership.handshake_succeeded(&neighbor, &handshake);
         timed_out_link = None;
-        let greeted_at = Instant::now();
-        (unreachable_timeout, last_success_at) = (down_after, greeted_at);
-        loop {
-            // Clear the notification before reading, so that a change in between triggers the next round.
-            let _ = wakeup.notified().now_or_never();
-            if let Some(faults) = &dialer.faults {
-                membership.set_injected_cost(&neighbor, faults.link_cost(membership.me(), &neighbor));
-            }
-            let outgoing = membership.next_outgoing(&neighbor);
-            let sent_at = Instant::now();
-            match link.announce(outgoing.update.clone(), CALL_TIMEOUT).await {
-                Ok(response) => {
-                    let has_peer_restarted = response.nonce != handshake.nonce;
-                    membership.announce_succeeded(&neighbor, &outgoing, &response, sent_at.elapsed());
-                    last_success_at = Instant::now();
-                    if has_peer_restarted {
-                        continue 'greet;
-                    }
-                    if may_have_firewall
-                        && sent_at >= greeted_at + CALL_BACK_TIME
-                        && !membership.is_called_by(&neighbor)
-                    {
-                        is_uncalled.notify_one();
-                    }
-                    // A neighbour that never calls back may be dialling this node's previous address.
-                    let is_silent = membership.has_joined_nodes() && !membership.is_alive(&neighbor);
-                    if is_silent || membership.shared_state_differs_from(&neighbor) {
-                        reconcile_shared_state(membership, &link, &neighbor).await;
-                    }
+        unreachable_timeout = down_after;
+        let interruption = announce(dialer, &neighbor, &link, &handshake, is_uncalled, &mut last_success_at).await;
+        let Interruption::Failed(failure) = interruption else { continue };
+        membership.announce_failed(&neighbor, failure.kind == FailureKind::Unavailable);
+        if failure.kind == FailureKind::DeadlineExceeded {
+            timed_out_link = Some(replace_connection(&mut link, &neighbor, links));
+        }
+        tokio::time::sleep(RETRY_DELAY).await;
+    }
+}
+
+/// The reason why a link needs another handshake.
+enum Interruption {
+    PeerRestarted,
+    Failed(Failure),
+}
+
+/// Sends announcements and heartbeats after a handshake, and reconciles the shared state whenever it differs.
+///
+/// Between hosts, calls overlap. Each step of a change would otherwise wait for the response to an earlier announcement.
+async fn announce(
+    dialer: &Dialer,
+    neighbor: &NodeId,
+    link: &PeerLink,
+    handshake: &HelloResponse,
+    is_uncalled: &Notify,
+    last_success_at: &mut Instant,
+) -> Interruption {
+    let membership = &dialer.membership;
+    let may_have_firewall = !membership.config().is_on_loopback();
+    let calls_max = if may_have_firewall && !handshake.is_over_unix_socket { CALLS_MAX } else { 1 };
+    let wakeup = membership.link_notifier(neighbor);
+    let greeted_at = Instant::now();
+    *last_success_at = greeted_at;
+    let mut calls = FuturesOrdered::new();
+    let mut reconciliations = FuturesOrdered::new();
+    let mut has_new_response = false;
+    // If set, the next call may start then, although others are in progress.
+    let mut overlap_at = None;
+    wakeup.notify_one();
+    loop {
+        if reconciliations.is_empty()
+            && std::mem::take(&mut has_new_response)
+            && needs_reconciliation(membership, neighbor)
+        {
+            reconciliations.push_back(reconcile_shared_state(membership, link, neighbor));
+        }
+        let is_idle = calls.is_empty();
+        let heartbeat_at = *last_success_at + ANNOUNCE_INTERVAL;
+        tokio::select! {
+            biased;
+            Some(Call { outgoing, sent_at, outcome }) = calls.next() => {
+                let response = match outcome {
+                    Ok(response) => response,
+                    Err(failure) => return Interruption::Failed(failure),
+                };
+                *last_success_at = Instant::now();
+                membership.announce_succeeded(neighbor, &outgoing, &response, *last_success_at - sent_at);
+                if response.nonce != handshake.nonce {
+                    return Interruption::PeerRestarted;
                 }
-                Err(failure) => {
-                    let is_down = failure.kind == FailureKind::Unavailable;
-                    membership.announce_failed(&neighbor, Some(outgoing), is_down);
-                    if failure.kind == FailureKind::DeadlineExceeded {
-                        timed_out_link = Some(replace_connection(&mut link, &neighbor, links));
-                    }
-                    tokio::time::sleep(RETRY_DELAY).await;
-                    continue 'greet;
+                if may_have_firewall && sent_at >= greeted_at + CALL_BACK_TIME && !membership.is_called_by(neighbor) {
+                    is_uncalled.notify_one();
                 }
+                has_new_response = true;
             }
-            // A new announcement wakes the task immediately. Otherwise the timeout triggers a heartbeat.
-            let _ = tokio::time::timeout(ANNOUNCE_INTERVAL, wakeup.notified()).await;
+            Some(()) = reconciliations.next() => {}
+            () = wait_until_due(&wakeup, is_idle, heartbeat_at, overlap_at), if calls.len() < calls_max => {
+                // Clear the notification before reading, so that a change in between triggers the next call.
+                let _ = wakeup.notified().now_or_never();
+                if let Some(faults) = &dialer.faults {
+                    membership.set_injected_cost(neighbor, faults.link_cost(membership.me(), neighbor));
+                }
+                let outgoing = membership.next_outgoing(neighbor);
+                overlap_at = outgoing.is_small.then(|| Instant::now() + CALL_INTERVAL_MIN);
+                calls.push_back(send(link, outgoing));
+            }
         }
     }
+}
+
+/// Waits for a new announcement, or until an idle link needs a heartbeat.
+async fn wait_until_due(wakeup: &Notify, is_idle: bool, heartbeat_at: Instant, overlap_at: Option<Instant>) {
+    if is_idle {
+        let _ = tokio::time::timeout_at(heartbeat_at, wakeup.notified()).await;
+        return;
+    }
+    let Some(overlap_at) = overlap_at else { return std::future::pending().await };
+    tokio::time::sleep_until(overlap_at).await;
+    wakeup.notified().await;
+}
+
+/// An announcing call that has ended.
+struct Call {
+    outgoing: OutgoingBatch,
+    sent_at: Instant,
+    outcome: Result<AnnounceResponse, Failure>,
+}
+
+async fn send(link: &PeerLink, outgoing: OutgoingBatch) -> Call {
+    let sent_at = Instant::now();
+    let outcome = link.announce(outgoing.update.clone(), CALL_TIMEOUT).await;
+    Call { outgoing, sent_at, outcome }
+}
+
+fn needs_reconciliation(membership: &Membership, neighbor: &NodeId) -> bool {
+    // A neighbour that never calls back may be dialling this node's previous address.
+    let is_silent = membership.has_joined_nodes() && !membership.is_alive(neighbor);
+    is_silent || membership.shared_state_differs_from(neighbor)
 }
 
 /// Reconciles the catalog, the member table and the partition lists with a neighbour. Whatever remains is sent
@@ -165,13 +234,7 @@ async fn reconcile_shared_state(membership: &Membership, link: &PeerLink, neighb
     for _ in 0..SHARED_ROUNDS_MAX {
         let response = match link.reconcile(request, CALL_TIMEOUT).await {
             Ok(response) => response,
-            Err(failure) => {
-                // This call has delayed the heartbeat, so it stands for one.
-                if failure.kind == FailureKind::DeadlineExceeded {
-                    membership.announce_failed(neighbor, None, false);
-                }
-                return tracing::debug!(%neighbor, %failure, "cannot reconcile the catalog");
-            }
+            Err(failure) => return tracing::debug!(%neighbor, %failure, "cannot reconcile the catalog"),
         };
         let may_have_more = response.has_payload();
         request = membership.reconcile(response);
