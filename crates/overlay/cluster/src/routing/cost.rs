@@ -24,9 +24,9 @@ const RATE_LIFETIME: Duration = Duration::from_secs(600);
 const ROUND_TRIPS_PER_MB: u32 = 8;
 /// The size of the response for which paths are compared, in megabytes.
 const TYPICAL_RESPONSE_MB: f64 = 0.125;
-/// The least time that a scan loses by leaving its host. The fastest heartbeat hides the jitter of Wi-Fi, and lags a minute
+/// The least time that a scan must gain by leaving its host. The fastest heartbeat hides the jitter of Wi-Fi, and lags a minute
 /// behind a link that has become slow, so a smaller gain is not worth the risk.
-const REMOTE_SCAN_MS_MIN: u32 = 20;
+const REMOTE_SCAN_MARGIN_MS: u32 = 20;
 /// The assumed speed of a scan, in rows per millisecond and core.
 const ROWS_PER_CORE_MS: f64 = 50_000.0;
 
@@ -162,7 +162,7 @@ impl<'a> Schedule<'a> {
             slowest_ms = slowest_ms.max(megabytes * f64::from(self.graph.cost(&pair[0], &pair[1]).ms_per_mb));
         }
         let round_trip_ms = LinkCost::of_path(path.nodes(), self.graph).round_trip_ms;
-        let delay_ms = if round_trip_ms == 0 { 0 } else { round_trip_ms.max(REMOTE_SCAN_MS_MIN) };
+        let delay_ms = if round_trip_ms == 0 { 0 } else { round_trip_ms.saturating_add(REMOTE_SCAN_MARGIN_MS) };
         let finish_ms = f64::from(delay_ms) + slowest_ms;
         Duration::try_from_secs_f64(finish_ms / 1e3).unwrap_or(Duration::MAX)
     }
