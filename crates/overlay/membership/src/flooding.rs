@@ -25,13 +25,13 @@ const DIGEST_MISMATCH_MAX: Duration = Duration::from_millis(500);
 const UPDATE_ENTRIES_MAX: usize = 100_000;
 /// The [`partition_entry_count`] up to which a message is small, which is about 15 kB.
 const SMALL_ENTRIES_MAX: usize = 500;
-/// The largest change of the catalog that is sent with the announcements. Several neighbours may send the same one.
-const PUSHED_BYTES_MAX: usize = 32 << 10;
+/// The largest change of the catalog that is sent with the announcements. It leaves their message small.
+const PUSHED_BYTES_MAX: usize = 16 << 10;
 
 /// The state of this node's links, and the announcements that are queued for each.
 ///
 /// Invariant: no queued announcement is lost. It leaves a neighbour's queue only to be sent in an [`OutgoingBatch`]. If that
-/// call fails or is abandoned, a handshake follows, which queues all announcements again.
+/// call fails or is abandoned, a handshake follows, which queues all valid announcements again.
 pub(crate) struct NeighborTable {
     links: BTreeMap<NodeId, Neighbor>,
     /// The reason and the message with which a neighbour last rejected a link, for `status`.
@@ -192,7 +192,11 @@ impl NeighborTable {
             .extend(outgoing.origins.iter().filter_map(|(origin, list)| Some((origin.clone(), (*list)?))));
         entry.compare_digest(all_announcements, response.digest, now);
         for origin in &response.resend {
-            entry.sent_list_digests.remove(origin);
+            let was_delta = outgoing.update.bases.contains_key(origin);
+            // A delta also fails if it overtakes its base. The neighbour then still has the partition list.
+            if !was_delta {
+                entry.sent_list_digests.remove(origin);
+            }
             entry.sent.remove(origin);
             // Queue the announcement again only if it was sent as a delta, or without a partition list that this node
             // has. If this node lacks the list too, it forwards the list when it arrives. If the list was just sent,
@@ -200,7 +204,6 @@ impl NeighborTable {
             let was_omitted = |sent: &Announcement| sent.origin == *origin && sent.partition_list.is_none();
             let has_list =
                 all_announcements.get(origin).is_some_and(|announcement| announcement.partition_list.is_some());
-            let was_delta = outgoing.update.bases.contains_key(origin);
             if was_delta || has_list && outgoing.update.announcements.iter().any(was_omitted) {
                 entry.unsent.insert(origin.clone());
             }
@@ -276,10 +279,10 @@ impl NeighborTable {
         all_announcements: &Announcements,
     ) -> Option<Announcement> {
         let received = &mut self.links.get_mut(sender)?.received;
-        let decoded = match (base, received.remove(&encoded.origin)) {
+        let decoded = match (base, received.get(&encoded.origin)) {
             (None, _) => encoded,
             (Some(base), Some(last)) if (last.nonce, last.sequence) == (encoded.nonce, *base) => {
-                encoded.symmetric_diff(&last)
+                encoded.symmetric_diff(last)
             }
             (Some(_), _) => return None,
         };
