@@ -188,6 +188,20 @@ fn side_is_idle_if_it_has_only_flushed_what_the_writing_side_has_read() {
     }
 }
 
+#[test]
+fn settling_a_log_that_both_sides_have_flushed_does_not_overrule_a_removal() {
+    let (mut a, mut b) = with_open_log();
+    close(&mut a, "A", Some((0, 10)));
+    close(&mut b, "B", Some((0, 10)));
+    a.sync(&mut b);
+    let settled = entry(&a).closed_logs[0].after_reading(&nodes("A B"), Some((0, 10)));
+    a.commit(|catalog, author| catalog.update_closed_log("t", &settled, author)).unwrap();
+    b.commit(|catalog, author| catalog.remove("t", author)).unwrap();
+    let mut sides = vec![entry(&a), &b.catalog.entries("t")[0]];
+    remove_idle_sides(&mut sides);
+    assert_eq!(Vec::from_iter(sides.iter().map(|side| side.changed_by.clone())), nodes("B"));
+}
+
 /// The writer gives up a record whose append failed. B has recovered it, and may yet acknowledge its repetition.
 #[test]
 fn side_is_not_idle_if_it_has_a_record_that_the_writer_gave_up() {

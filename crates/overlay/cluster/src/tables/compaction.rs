@@ -129,7 +129,7 @@ impl TableCatalog {
         }
         let mut entry = self.successor(&job.table, author);
         // A compaction that follows a flush is no write either.
-        if let [parent] = self.entries(&job.table) {
+        if let Some(parent) = self.entry_with_all_writes(&job.table) {
             entry.last_changes.write.clone_from(&parent.last_changes.write);
         }
         entry.retain_inputs(job, outputs);

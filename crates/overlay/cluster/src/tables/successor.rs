@@ -63,6 +63,12 @@ impl TableCatalog {
         entry
     }
 
+    /// Returns an entry of the table that knows the writes of the others, which have then only flushed the same rows.
+    pub(super) fn entry_with_all_writes(&self, name: &str) -> Option<&Arc<TableEntry>> {
+        let entries = self.entries(name);
+        entries.iter().find(|entry| entries.iter().all(|other| entry.clock.includes(other.last_write())))
+    }
+
     /// Returns an entry that includes all entries of the table, and has only its history.
     pub(super) fn tombstone(&self, name: &str, author: &Author) -> TableEntry {
         // Counting across all tables keeps a writer's stamps unique after a tombstone has been dropped.
@@ -200,7 +206,7 @@ impl TableEntry {
 impl Proposal {
     /// Records that the change only moves rows that table `name` has in `catalog`, and so is not a write of this side.
     pub fn mark_as_flush(&mut self, catalog: &TableCatalog, name: &str) {
-        if let [parent] = catalog.entries(name) {
+        if let Some(parent) = catalog.entry_with_all_writes(name) {
             self.mark_as_copy_of(parent);
         }
     }
