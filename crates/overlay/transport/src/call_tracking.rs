@@ -16,13 +16,14 @@ use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::{Service, http};
 
+use crate::access_policy;
+use crate::compression::{self, Coding};
 use crate::connection_limiter::{CallGuard, ConnectionLease, ConnectionState, VisitorCharge};
 use crate::connector::Caller;
 use crate::interleaving::Flow;
 use crate::received_writes::{PendingWrite, ReceivedWrites};
 use crate::request_buffers::{RequestBody, UploadSwitch};
 use crate::response_buffers::SplitMessage;
-use crate::{access_policy, compression};
 
 /// Marks a response whose HTTP/1 connection may stay open. The connection limiter closes it if it needs the slot.
 #[derive(Debug, Clone, Copy)]
@@ -58,7 +59,7 @@ where
         }
         let caller = request.extensions().get::<Caller>();
         let is_remote = caller.is_some_and(Caller::is_remote);
-        let may_compress = is_grpc && compression::is_offered(request.headers());
+        let coding = Coding::offered(request.headers()).filter(|_| is_grpc);
         let lease = caller.and_then(|caller| caller.lease.clone());
         let call = lease.as_ref().map(ConnectionLease::begin_call);
         let is_write = !is_grpc && access_policy::is_write(request.method(), request.uri());
@@ -79,7 +80,7 @@ where
         let handler = async move {
             let mut response = pending_response.await?;
             if is_remote && let Some(lease) = &lease {
-                response = adapt_to_network(response, lease, may_compress);
+                response = adapt_to_network(response, lease, coding);
             }
             let mut response = response.map(|body| TrackedBody { body, is_grpc, lease, message: None, _call: call });
             if is_http1 && response.extensions().get::<KeepAlive>().is_none() {
@@ -98,12 +99,14 @@ where
 fn adapt_to_network(
     mut response: http::Response<Body>,
     lease: &ConnectionLease,
-    may_compress: bool,
+    coding: Option<Coding>,
 ) -> http::Response<Body> {
     let flow = response.extensions_mut().remove::<Flow>();
     // Parquet is compressed already.
-    if may_compress && flow != Some(Flow::Replicas) {
-        response = compression::compress(response, Arc::clone(lease.send_meter()));
+    if let Some(coding) = coding
+        && flow != Some(Flow::Replicas)
+    {
+        response = compression::compress(response, coding, Arc::clone(lease.send_meter()));
     }
     match flow {
         Some(flow) => response.map(|body| lease.interleaver().interleave(flow, body)),

@@ -7,7 +7,7 @@
 //! |---|---|
 //! | Protocol | [`wire`] (generated), `convert`, `grpc_status`, `codec`, `chunk_batch`, [`chunk_message`] |
 //! | Services and clients | [`services`], [`node_connection`], [`tables`], [`objects`], [`devices`], [`members`] |
-//! | Connections | [`connector`], [`listener`], [`tls`], [`public_tls`], [`channel`], [`unix_sockets`], [`datagrams`], `coalescing`, [`interleaving`], `compression` |
+//! | Connections | [`connector`], [`listener`], [`tls`], [`public_tls`], [`channel`], [`unix_sockets`], [`datagrams`], `coalescing`, [`interleaving`], [`compression`] |
 //! | Nodes that cannot be dialled | [`detour`], [`upgrade`] |
 //! | Access control | [`access_policy`], [`access_control`], [`principal`], [`public_hosts`], `cross_site` |
 //! | Credentials | [`credential`], [`cluster_key`], [`authentication`] |
@@ -39,7 +39,7 @@ pub mod chunk_message;
 pub mod cluster_key;
 mod coalescing;
 mod codec;
-mod compression;
+pub mod compression;
 pub mod connection_limiter;
 pub mod connector;
 pub mod convert;

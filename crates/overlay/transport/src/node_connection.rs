@@ -17,7 +17,6 @@ use overlay_core::api::response::{QueryHandle, QueryState, QueryStatus, ResultHe
 use overlay_core::api::snapshot::{ClusterSnapshot, QueryDetail, Strategies, StrategyChange};
 use overlay_core::api::status::NodeStatus;
 use overlay_core::api::write_report::WriteReport;
-use tonic::codec::CompressionEncoding;
 use tonic::metadata::AsciiMetadataValue;
 use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
@@ -27,6 +26,7 @@ use tonic::{Request, Status};
 use crate::channel::channel;
 use crate::chunk_message::ChunkMessage;
 use crate::cluster_key::ClusterKey;
+use crate::compression::DecompressingChannel;
 use crate::connector::SharedConnector;
 use crate::convert::Wire;
 use crate::convert::query::{batch_from_wire, chunk_from_wire, parse_query_id, parse_query_state, spec_to_wire};
@@ -58,7 +58,7 @@ impl Interceptor for CallHeaders {
 /// A connection to one node. Cheap to clone; clones share the connection.
 #[derive(Clone)]
 pub struct NodeConnection {
-    client: OverlayClient<InterceptedService<Channel, CallHeaders>>,
+    client: OverlayClient<InterceptedService<DecompressingChannel, CallHeaders>>,
     /// Sent with privileged calls.
     credential: Credential,
     tables: TableConnection,
@@ -85,8 +85,7 @@ impl NodeConnection {
         let channel = channel(connector, Arc::new(move || Some(address.clone())));
         let tables = TableConnection::new(channel.clone(), credential.clone());
         let members = MemberConnection::new(channel.clone(), credential.clone());
-        let client = OverlayClient::with_interceptor(channel.clone(), headers)
-            .accept_compressed(CompressionEncoding::Gzip)
+        let client = OverlayClient::with_interceptor(DecompressingChannel(channel.clone()), headers)
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX);
         NodeConnection { client, credential, tables, members, channel }

@@ -11,11 +11,11 @@ use overlay_core::PartitionId;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use serde::de::DeserializeOwned;
-use tonic::codec::CompressionEncoding;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
+use crate::compression::DecompressingChannel;
 use crate::convert::bounds::check_unique;
 use crate::convert::replica::{replica_fragment_from_wire, replica_fragment_to_wire};
 use crate::convert::table::{
@@ -173,14 +173,13 @@ fn from_json<T: DeserializeOwned>(json: &str) -> Result<T, Failure> {
 /// A client for the table calls of one node. Cheap to clone.
 #[derive(Clone)]
 pub struct TableConnection {
-    client: TablesClient<InterceptedService<Channel, Credential>>,
+    client: TablesClient<InterceptedService<DecompressingChannel, Credential>>,
 }
 
 impl TableConnection {
     /// Creates a client on an existing channel.
     pub(super) fn new(channel: Channel, credential: Credential) -> TableConnection {
-        let client = TablesClient::with_interceptor(channel, credential)
-            .accept_compressed(CompressionEncoding::Gzip)
+        let client = TablesClient::with_interceptor(DecompressingChannel(channel), credential)
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX);
         TableConnection { client }

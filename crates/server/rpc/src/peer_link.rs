@@ -18,6 +18,7 @@ use overlay_scheduler::meter::Usage;
 use overlay_scheduler::share::Share;
 use overlay_transport::channel::{AddressResolver, channel};
 use overlay_transport::cluster_key::ClusterKey;
+use overlay_transport::compression::DecompressingChannel;
 use overlay_transport::connector::SharedConnector;
 use overlay_transport::convert::Wire;
 use overlay_transport::convert::replica::replica_fragment_from_wire;
@@ -30,9 +31,7 @@ use overlay_transport::services::{
 use overlay_transport::wire::peer_client::PeerClient;
 use overlay_transport::{MESSAGE_BYTES_MAX, wire};
 use parking_lot::RwLock;
-use tonic::codec::CompressionEncoding;
 use tonic::service::interceptor::InterceptedService;
-use tonic::transport::Channel;
 use tonic::{Request, Status, Streaming};
 
 use crate::convert_scan::{scan_message_from_wire, scan_request_to_wire, share_to_wire, usage_to_wire};
@@ -43,7 +42,7 @@ type RemoteMessages = BoxStream<'static, Result<ScanMessage, RemoteError>>;
 /// A connection to one neighbour.
 #[derive(Clone)]
 pub struct PeerLink {
-    client: PeerClient<InterceptedService<Channel, ClusterKey>>,
+    client: PeerClient<InterceptedService<DecompressingChannel, ClusterKey>>,
     connector: SharedConnector,
     address: AddressResolver,
     key: ClusterKey,
@@ -56,8 +55,7 @@ impl PeerLink {
     /// Creates a link that connects on first use. Must be called within the runtime that drives the connection.
     pub fn new(connector: SharedConnector, address: AddressResolver, key: ClusterKey) -> PeerLink {
         let channel = channel(Arc::clone(&connector), Arc::clone(&address));
-        let client = PeerClient::with_interceptor(channel, key.clone())
-            .accept_compressed(CompressionEncoding::Gzip)
+        let client = PeerClient::with_interceptor(DecompressingChannel(channel), key.clone())
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX);
         PeerLink { client, connector, address, key, abandoned: CancelToken::default(), throttle: None }
