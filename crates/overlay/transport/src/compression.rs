@@ -239,7 +239,7 @@ impl Messages {
 /// Returns the length of the message that `bytes` begin with, including its prefix, if they have all of that.
 fn message_length(bytes: &[u8]) -> Option<usize> {
     let [_, length @ ..] = *bytes.first_chunk::<PREFIX_BYTES>()?;
-    Some(PREFIX_BYTES + u32::from_be_bytes(length) as usize)
+    Some(PREFIX_BYTES.saturating_add(u32::from_be_bytes(length) as usize))
 }
 
 impl http_body::Body for Messages {
@@ -248,7 +248,7 @@ impl http_body::Body for Messages {
 
     fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         loop {
-            if let Some(data) = self.advance()? {
+            if let Some(data) = self.advance().map_err(|error| Status::internal(error.to_string()))? {
                 return Poll::Ready(Some(Ok(Frame::data(data))));
             }
             let frame = ready!(Pin::new(&mut self.body).poll_frame(context)).transpose()?;
@@ -272,8 +272,8 @@ mod tests {
     use std::convert::Infallible;
 
     use axum::http::StatusCode;
-    use tonic::Streaming;
     use tonic::codec::{Codec, CompressionEncoding};
+    use tonic::{Code, Streaming};
     use tonic_prost::ProstCodec;
 
     use super::*;
@@ -376,8 +376,10 @@ mod tests {
         assert!(decompress_payload(&compressed(MESSAGE_BYTES_MAX + 1)).is_err());
         let whole = with_prefix(COMPRESSED, &compressed(0)).unwrap();
         let damaged = with_prefix(COMPRESSED, b"text").unwrap();
-        for sent in [&damaged, &whole[..whole.len() - 1], &[COMPRESSED, 9, 0, 0, 0]] {
-            assert!(receive(sent, 2, Coding::Zstd).message().await.is_err(), "{sent:?}");
+        let incomplete = &whole[..whole.len() - 1];
+        let long = [COMPRESSED, 9, 0, 0, 0];
+        for (sent, code) in [(&damaged[..], Code::Internal), (incomplete, Code::Unavailable), (&long, Code::Internal)] {
+            assert_eq!(receive(sent, 2, Coding::Zstd).message().await.unwrap_err().code(), code, "{sent:?}");
         }
     }
 }
