@@ -26,6 +26,8 @@ pub(crate) const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(1);
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 /// The maximum number of announcing calls in progress on a link between hosts.
 const CALLS_MAX: usize = 16;
+/// The largest cluster in which calls overlap. A larger one needs the wait for a response to collect its many announcements.
+const OVERLAPPING_MEMBERS_MAX: usize = 8;
 /// The least time between overlapping calls, in which a burst of announcements collects into one.
 const CALL_INTERVAL_MIN: Duration = Duration::from_millis(2);
 /// The time after a handshake within which a neighbour that can dial this node calls back.
@@ -146,7 +148,7 @@ async fn announce(
 ) -> Interruption {
     let membership = &dialer.membership;
     let may_have_firewall = !membership.config().is_on_loopback();
-    let calls_max = if may_have_firewall && !handshake.is_over_unix_socket { CALLS_MAX } else { 1 };
+    let leaves_host = may_have_firewall && !handshake.is_over_unix_socket;
     let wakeup = membership.link_notifier(neighbor);
     let greeted_at = Instant::now();
     *last_success_at = greeted_at;
@@ -163,6 +165,8 @@ async fn announce(
         {
             reconciliations.push_back(reconcile_shared_state(membership, link, neighbor));
         }
+        let is_small_cluster = membership.topology().members.len() <= OVERLAPPING_MEMBERS_MAX;
+        let calls_max = if leaves_host && is_small_cluster { CALLS_MAX } else { 1 };
         let is_idle = calls.is_empty();
         let heartbeat_at = *last_success_at + ANNOUNCE_INTERVAL;
         tokio::select! {
