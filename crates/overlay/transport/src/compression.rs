@@ -151,7 +151,7 @@ fn decompress(mut response: Response<Body>) -> Response<Body> {
     response.map(|body| Conversion::Decompress.of(body))
 }
 
-/// What happens to the messages of a body.
+/// The compression or decompression of the messages in a body.
 enum Conversion {
     Compress(Coding, Arc<SendMeter>),
     Decompress,
