@@ -6,9 +6,12 @@
 //!
 //! # Algorithm
 //!
-//! Each member of a team is scored for each date by a hash. The members with the highest scores receive the partition,
-//! except those that already store their fair share of the team's bytes. With n replicas, a member exceeds its fair
-//! share by less than n partitions.
+//! 1. Each replica stays where it is, if it can.
+//! 2. A lost replica is replaced on the emptiest member. For a new partition, each member of the team is scored by a hash of the date. The highest score wins, among the
+//!    members that do not store their fair share of the team's bytes yet. With n replicas, a member exceeds its fair share by
+//!    less than n partitions.
+//! 3. If the members have changed, those above their fair share pass replicas to the emptiest. A join or a leave
+//!    therefore moves about one member's share.
 //!
 //! The score depends on the date and not on the digest, so a partition that is ingested again stays on its nodes.
 //! Partitions are also processed in the order of a hash of the date, so adding or removing one rarely moves the others.
@@ -26,19 +29,19 @@
 //! therefore finds a second one in another group if there is one. Avoiding shared fate and shared hosts takes priority
 //! over balance.
 //!
-//! The first replica goes to a member that already has the files, if one is available, so that it can serve queries
-//! while the others fetch theirs. The other replicas are chosen regardless of which members have the files. Members
-//! that joined later thus receive their share, and few replicas move when the membership changes.
+//! The first replica goes to a member that already has the files, if one is below its fair share, so that it can serve
+//! queries while the others fetch theirs.
 //!
 //! # Invariants
 //!
-//! - The same input produces the same placement on every host.
+//! - The same input, including the previous placement, produces the same placement on every host.
 //! - A partition is placed only on members of its team, if it has one, and at most once on each.
 //! - A partition is placed on a lost member only if no other member could store it.
 //! - A member with a full disk receives a new partition only if no other member could store it.
 //! - While the members and the configured partitions are unchanged, every partition stays on its nodes. A write
 //!   therefore moves no existing partition.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
@@ -152,87 +155,51 @@ impl Placement {
 
 /// Computes the placement.
 pub fn place(input: &PlacementInput) -> Placement {
-    let cut_nodes = cut_nodes(input);
-    let teams: BTreeSet<Option<&Team>> = input.members.values().map(Some).chain([None]).collect();
-    let fair_shares: BTreeMap<_, u64> = teams.into_iter().map(|team| (team, fair_share(input, team))).collect();
+    let basis = input_digest(input);
+    let previous = input.previous_placement.as_deref();
+    let has_changed = previous.is_some_and(|previous| previous.basis != basis);
     let mut partitions: Vec<&PartitionToPlace> = input.partitions.iter().collect();
     // The sort is stable, so partitions with the same date stay in table order regardless of their digests.
     partitions.sort_by_cached_key(|partition| hash(partition.id.date, ""));
-    let basis = input_digest(input);
-    let previous = input.previous_placement.as_deref().filter(|previous| previous.basis == basis);
-    let previous_nodes =
-        |partition: &PartitionToPlace| previous.and_then(|previous| previous.replica_nodes.get(&partition.id));
-    // Place new partitions last, when the load from the existing ones is known.
-    partitions.sort_by_cached_key(|partition| previous_nodes(partition).is_none());
-    let mut bytes_placed: BTreeMap<&NodeId, u64> = BTreeMap::new();
-    let mut replica_nodes = BTreeMap::new();
+    let mut layout = Layout::new(input);
+    let mut placed = Vec::new();
+    let mut incomplete = Vec::new();
     let mut unplaceable_partitions = Vec::new();
     for partition in partitions {
-        let mut eligible_members = eligible_members(input, partition);
-        // A member that has the source files can serve the partition without a replica.
-        let has_room = |member: &&NodeId| {
-            input
-                .full_members
-                .get(*member)
-                .is_none_or(|stored| stored.contains(&partition.id) || partition.nodes_with_files.contains(member))
-        };
-        if eligible_members.iter().any(has_room) {
-            eligible_members.retain(has_room);
-        }
-        if eligible_members.is_empty() {
+        let eligible = eligible_members(input, partition);
+        if eligible.is_empty() {
             unplaceable_partitions.push(partition.id);
             continue;
         }
-        let replica_count = match input.replicas {
-            Replicas::Count(count) if !partition.is_on_every_member => {
-                eligible_members.len().min(count.max(1) as usize)
+        let count = match input.replicas {
+            Replicas::Count(count) if !partition.is_on_every_member => eligible.len().min(count.max(1) as usize),
+            Replicas::Count(_) | Replicas::All => eligible.len(),
+        };
+        let mut nodes = Vec::with_capacity(count);
+        for node in previous.and_then(|previous| previous.replica_nodes.get(&partition.id)).into_iter().flatten() {
+            let may_stay = nodes.len() < count && eligible.contains(node) && !layout.is_avoided(partition, node);
+            let may_move = has_changed && count < eligible.len();
+            if may_stay && !(may_move && layout.has_safer_member(&nodes, node, &eligible)) {
+                layout.add(partition, node, &mut nodes);
             }
-            Replicas::Count(_) | Replicas::All => eligible_members.len(),
-        };
-        let fair_share = fair_shares.get(&partition.team.as_ref()).copied().unwrap_or(0);
-        let mut chosen_nodes: Vec<NodeId> = Vec::with_capacity(replica_count);
-        let is_avoided = |member: &NodeId| {
-            input.unreachable_members.contains(member) && input.pending_partitions.contains(&partition.id)
-        };
-        let is_valid = |nodes: &&Vec<NodeId>| {
-            nodes.len() == replica_count && nodes.iter().all(|id| eligible_members.contains(id) && !is_avoided(id))
-        };
-        for node in previous_nodes(partition).filter(is_valid).into_iter().flatten() {
-            *bytes_placed.entry(node).or_default() += partition.csv_bytes;
-            chosen_nodes.push(node.clone());
         }
-        // The cut nodes whose loss would disconnect all replicas chosen so far from the Leader.
-        let mut shared_cut_nodes: Option<BTreeSet<NodeId>> = None;
-        while chosen_nodes.len() < replica_count {
-            let best = eligible_members.iter().filter(|member| !chosen_nodes.contains(member)).min_by_key(|member| {
-                let shares_fate = shared_cut_nodes
-                    .as_ref()
-                    .is_some_and(|nodes| !nodes.is_empty() && !nodes.is_disjoint(&cut_nodes[**member]));
-                let host = input.hosts.get(**member);
-                let shares_host = host.is_some() && chosen_nodes.iter().any(|other| input.hosts.get(other) == host);
-                let must_fetch = !partition.nodes_with_files.contains(member);
-                let member_bytes = bytes_placed.get(*member).copied().unwrap_or(0);
-                // Prefer the least loaded member if all exceed their fair share, which can happen when only some
-                // members have the files.
-                let excess = if member_bytes < fair_share { 0 } else { member_bytes };
-                let score = match partition.team {
-                    Some(_) => hash(partition.id.date, member.as_str()),
-                    None => xxh3_64_with_seed(member.as_str().as_bytes(), partition.id.digest as u64),
-                };
-                let first_must_fetch = chosen_nodes.is_empty() && must_fetch;
-                (is_avoided(member), shares_fate, shares_host, first_must_fetch, excess, u64::MAX - score, **member)
-            });
-            let best = *best.expect("an eligible member remains because the replica count is capped");
-            shared_cut_nodes = Some(match shared_cut_nodes {
-                None => cut_nodes[best].clone(),
-                Some(shared) => &shared & &cut_nodes[best],
-            });
-            *bytes_placed.entry(best).or_default() += partition.csv_bytes;
-            chosen_nodes.push(best.clone());
+        if nodes.len() < count {
+            incomplete.push((placed.len(), count, eligible));
         }
-        replica_nodes.insert(partition.id, chosen_nodes);
+        placed.push((partition, nodes));
     }
+    // New replicas come last, when the load from the existing ones is known.
+    for (index, count, eligible) in incomplete {
+        let (partition, nodes) = &mut placed[index];
+        layout.fill(partition, nodes, count, &eligible);
+    }
+    if has_changed {
+        layout.rebalance(&mut placed);
+    }
+
     unplaceable_partitions.sort();
+    let replica_nodes =
+        placed.into_iter().map(|(partition, nodes)| (partition.id, nodes.into_iter().cloned().collect())).collect();
     let added =
         input.partitions.iter().filter(|partition| partition.is_imported).map(|partition| partition.id).collect();
     Placement {
@@ -243,6 +210,138 @@ pub fn place(input: &PlacementInput) -> Placement {
         unplaceable_partitions,
         added,
         basis,
+    }
+}
+
+/// A placement in progress.
+struct Layout<'a> {
+    input: &'a PlacementInput,
+    cut_nodes: BTreeMap<&'a NodeId, BTreeSet<NodeId>>,
+    fair_shares: BTreeMap<Option<&'a Team>, u64>,
+    bytes_placed: BTreeMap<&'a NodeId, u64>,
+}
+
+impl<'a> Layout<'a> {
+    fn new(input: &'a PlacementInput) -> Layout<'a> {
+        let teams: BTreeSet<Option<&Team>> = input.members.values().map(Some).chain([None]).collect();
+        let fair_shares = teams.into_iter().map(|team| (team, fair_share(input, team))).collect();
+        Layout { input, cut_nodes: cut_nodes(input), fair_shares, bytes_placed: BTreeMap::new() }
+    }
+
+    fn bytes_on(&self, member: &NodeId) -> u64 {
+        self.bytes_placed.get(member).copied().unwrap_or(0)
+    }
+
+    fn share_for(&self, partition: &PartitionToPlace) -> u64 {
+        self.fair_shares.get(&partition.team.as_ref()).copied().unwrap_or(0)
+    }
+
+    fn is_avoided(&self, partition: &PartitionToPlace, member: &NodeId) -> bool {
+        self.input.unreachable_members.contains(member) && self.input.pending_partitions.contains(&partition.id)
+    }
+
+    /// Returns whether the loss of one node would disconnect `member` and all `others`, and whether it shares a host with one.
+    fn risk(&self, others: &[&NodeId], member: &NodeId) -> (bool, bool) {
+        let cuts_all = |cut: &NodeId| others.iter().all(|other| self.cut_nodes[other].contains(cut));
+        let shares_fate = !others.is_empty() && self.cut_nodes[member].iter().any(cuts_all);
+        let host = self.input.hosts.get(member);
+        (shares_fate, host.is_some() && others.iter().any(|other| self.input.hosts.get(*other) == host))
+    }
+
+    fn has_safer_member(&self, others: &[&NodeId], member: &NodeId, eligible: &BTreeSet<&NodeId>) -> bool {
+        let risk = self.risk(others, member);
+        risk != (false, false) && eligible.iter().any(|next| !others.contains(next) && self.risk(others, next) < risk)
+    }
+
+    fn add(&mut self, partition: &PartitionToPlace, member: &'a NodeId, nodes: &mut Vec<&'a NodeId>) {
+        *self.bytes_placed.entry(member).or_default() += partition.csv_bytes;
+        nodes.push(member);
+    }
+
+    /// Adds the best of the `eligible` members to `nodes` until there are `count`.
+    fn fill(
+        &mut self,
+        partition: &PartitionToPlace,
+        nodes: &mut Vec<&'a NodeId>,
+        count: usize,
+        eligible: &BTreeSet<&'a NodeId>,
+    ) {
+        let mut remaining: BTreeSet<&NodeId> =
+            eligible.iter().copied().filter(|member| !nodes.contains(member)).collect();
+        // A replica that replaces a lost one goes to the emptiest member, so that nothing else has to move.
+        let previous = self.input.previous_placement.as_ref();
+        let is_repair = previous.is_some_and(|previous| previous.replica_nodes.contains_key(&partition.id));
+        let share = if is_repair { 0 } else { self.share_for(partition) };
+        while nodes.len() < count {
+            let rank = |member: &&NodeId| {
+                // Prefer the least loaded member if all exceed their fair share, which can happen when only some
+                // members have the files.
+                let excess = Some(self.bytes_on(member)).filter(|bytes| *bytes >= share);
+                let first_must_fetch = nodes.is_empty() && !partition.nodes_with_files.contains(member);
+                let score = match partition.team {
+                    Some(_) => hash(partition.id.date, member.as_str()),
+                    None => xxh3_64_with_seed(member.as_str().as_bytes(), partition.id.digest as u64),
+                };
+                (self.is_avoided(partition, member), self.risk(nodes, member), excess, first_must_fetch, Reverse(score))
+            };
+            // Ranking is needless once all the others are taken, and would be cubic for a partition on every member.
+            let takes_all = !nodes.is_empty() && nodes.len() + remaining.len() == count;
+            let best = if takes_all { remaining.first().copied() } else { remaining.iter().copied().min_by_key(rank) };
+            let best = best.expect("an eligible member remains because the replica count is capped");
+            remaining.remove(best);
+            self.add(partition, best, nodes);
+        }
+    }
+
+    /// Moves replicas from the members above their fair share to the emptiest ones.
+    fn rebalance(&mut self, placed: &mut [(&PartitionToPlace, Vec<&'a NodeId>)]) {
+        // A member that returns first gets back the files that it still has.
+        placed.sort_by_cached_key(|(partition, nodes)| {
+            let has_room = |member: &NodeId| self.bytes_on(member) < self.share_for(partition);
+            !partition.nodes_with_files.iter().any(|member| has_room(member) && !nodes.contains(&member))
+        });
+        // The members that stay at their share without the replica give first, and the others only to those that stay
+        // within theirs. Otherwise replicas would move in chains.
+        for may_undershoot in [false, true] {
+            for (partition, nodes) in placed.iter_mut() {
+                let share = self.share_for(partition);
+                let (donor_bytes_min, receiver_bytes_max) = match may_undershoot {
+                    false => (share + partition.csv_bytes, share),
+                    true => (share + 1, share.saturating_sub(partition.csv_bytes)),
+                };
+                for position in 0..nodes.len() {
+                    let donor = nodes[position];
+                    if self.bytes_on(donor) >= donor_bytes_min
+                        && let Some(receiver) = self.receiver(partition, nodes, donor)
+                        && self.bytes_on(receiver) <= receiver_bytes_max
+                    {
+                        *self.bytes_placed.entry(donor).or_default() -= partition.csv_bytes;
+                        *self.bytes_placed.entry(receiver).or_default() += partition.csv_bytes;
+                        nodes[position] = receiver;
+                    }
+                }
+            }
+        }
+    }
+
+    /// Returns the emptiest member that can take over the replica of `donor`, if that is worth the copy.
+    fn receiver(&self, partition: &PartitionToPlace, nodes: &[&NodeId], donor: &NodeId) -> Option<&'a NodeId> {
+        if partition.is_on_every_member || self.input.replicas == Replicas::All {
+            return None;
+        }
+        // Across a gap of one partition, the two members would only swap their loads.
+        let gap_min = (partition.csv_bytes * 3 / 2).max(self.share_for(partition) / 10);
+        let others: Vec<&NodeId> = nodes.iter().copied().filter(|node| *node != donor).collect();
+        let is_suitable = |member: &&NodeId| {
+            self.bytes_on(member) + gap_min < self.bytes_on(donor)
+                && !nodes.contains(member)
+                && !self.is_avoided(partition, member)
+                && self.risk(&others, member) <= self.risk(&others, donor)
+        };
+        eligible_members(self.input, partition)
+            .into_iter()
+            .filter(is_suitable)
+            .min_by_key(|member| self.bytes_on(member))
     }
 }
 
@@ -261,7 +360,8 @@ fn input_digest(input: &PlacementInput) -> u64 {
 }
 
 /// Returns the members that may store a partition: the members of its team that are not lost and that have its files or
-/// can fetch them. If there are none, returns the team members that have the files, even if they are lost.
+/// can fetch them. If there are none, returns the team members that have the files, even if they are lost. A full
+/// member is included only if it needs no space for the partition, or all are full.
 fn eligible_members<'a>(input: &'a PlacementInput, partition: &PartitionToPlace) -> BTreeSet<&'a NodeId> {
     let team_members = || {
         input
@@ -272,9 +372,19 @@ fn eligible_members<'a>(input: &'a PlacementInput, partition: &PartitionToPlace)
     };
     let has_files = |member: &&NodeId| partition.nodes_with_files.contains(member);
     let is_available = |member: &&NodeId| !input.lost_members.contains(*member);
-    let available_members: BTreeSet<&NodeId> =
+    let mut eligible: BTreeSet<&NodeId> =
         team_members().filter(is_available).filter(|member| partition.is_fetchable || has_files(member)).collect();
-    if available_members.is_empty() { team_members().filter(has_files).collect() } else { available_members }
+    if eligible.is_empty() {
+        eligible = team_members().filter(has_files).collect();
+    }
+    // A member that has the source files can serve the partition without a replica.
+    let has_room = |member: &&NodeId| {
+        input.full_members.get(*member).is_none_or(|stored| stored.contains(&partition.id) || has_files(member))
+    };
+    if !input.full_members.is_empty() && eligible.iter().any(has_room) {
+        eligible.retain(has_room);
+    }
+    eligible
 }
 
 /// Returns the team's total bytes times the replication factor, divided by the number of members that are not lost.
@@ -297,17 +407,36 @@ fn fair_share(input: &PlacementInput, team: Option<&Team>) -> u64 {
 /// Returns, for each member, the nodes whose loss disconnects it from the Leader: the member itself and every cut node
 /// between them. The Leader's set is empty, because losing the Leader ends the query anyway.
 fn cut_nodes(input: &PlacementInput) -> BTreeMap<&NodeId, BTreeSet<NodeId>> {
-    let reachable = input.graph.reachable(&input.root);
-    let mut cut_nodes_by_member: BTreeMap<&NodeId, BTreeSet<NodeId>> =
-        input.members.keys().map(|member| (member, BTreeSet::from([member.clone()]))).collect();
-    cut_nodes_by_member.insert(&input.root, BTreeSet::new());
-    for failed_node in reachable.iter().filter(|node| **node != input.root) {
-        let still_reachable = input.graph.subgraph(&|node| node != failed_node).reachable(&input.root);
-        for (member, nodes) in &mut cut_nodes_by_member {
-            if reachable.contains(*member) && !still_reachable.contains(*member) {
-                nodes.insert(failed_node.clone());
-            }
+    // Number the nodes in depth-first order. A parent cuts off each subtree that has no link to a lower number than its own
+    // (Hopcroft and Tarjan, 1973).
+    let mut numbers: BTreeMap<&NodeId, usize> = BTreeMap::new();
+    let mut visits = Vec::new();
+    let mut stack = vec![(&input.root, 0)];
+    while let Some((node, parent)) = stack.pop() {
+        if !numbers.contains_key(node) {
+            numbers.insert(node, visits.len());
+            stack.extend(input.graph.neighbors(node).map(|next| (next, visits.len())));
+            visits.push((node, parent));
         }
+    }
+    let mut lowest = vec![usize::MAX; visits.len()];
+    for (number, (node, parent)) in visits.iter().enumerate().rev() {
+        lowest[number] = input.graph.neighbors(node).map(|next| numbers[next]).fold(lowest[number], usize::min);
+        lowest[*parent] = lowest[*parent].min(lowest[number]);
+    }
+    let mut cuts_above = vec![BTreeSet::new(); visits.len()];
+    for (number, (_, parent)) in visits.iter().enumerate().filter(|(_, (_, parent))| *parent > 0) {
+        cuts_above[number] = cuts_above[*parent].clone();
+        if lowest[number] >= *parent {
+            cuts_above[number].insert(visits[*parent].0.clone());
+        }
+    }
+
+    let mut cut_nodes_by_member = BTreeMap::from([(&input.root, BTreeSet::new())]);
+    for member in input.members.keys().filter(|member| **member != input.root) {
+        let mut nodes = numbers.get(member).map(|number| cuts_above[*number].clone()).unwrap_or_default();
+        nodes.insert(member.clone());
+        cut_nodes_by_member.insert(member, nodes);
     }
     cut_nodes_by_member
 }

@@ -1,6 +1,6 @@
 use overlay_core::Date;
 
-use super::super::graph::tests::parse_graph;
+use super::super::graph::tests::{parse_graph, random_connected};
 use super::*;
 
 /// Builds an input with `days` partitions of team `t`, starting at 20200801. Each has about 1 MB, and every member has
@@ -112,7 +112,7 @@ fn skips_lost_members() {
         assert!(after.partitions_on(&"F".into()).is_empty());
         assert!(after.replica_nodes.values().all(|nodes| nodes.len() == replicas as usize));
         println!("{replicas} replicas: {lost} lost, {moved} recreated");
-        assert!((lost..=lost + 12).contains(&moved), "{replicas} replicas: {lost} lost, {moved} recreated");
+        assert!((lost..=lost + 1).contains(&moved), "{replicas} replicas: {lost} lost, {moved} recreated");
     }
     // If all members are lost, the placement does not change.
     let mut all_lost = input(DENSE_TOPOLOGY, "A", "D E", 9, Replicas::Count(1));
@@ -184,8 +184,8 @@ fn replicas_avoid_sharing_a_cut_node() {
 
 /// Counts the replicas that must be created when the input changes from `before` to `after`.
 fn replicas_moved(before: &PlacementInput, after: &PlacementInput) -> usize {
-    let before = place(before);
-    let after = place(after);
+    let before = Arc::new(place(before));
+    let after = place(&PlacementInput { previous_placement: Some(Arc::clone(&before)), ..after.clone() });
     let count_new_replicas = |(id, nodes): (&PartitionId, &Vec<NodeId>)| {
         nodes.iter().filter(|node| !before.replica_nodes[id].contains(node)).count()
     };
@@ -199,9 +199,7 @@ fn adding_or_removing_a_member_moves_few_replicas() {
         for days in [35, 100, 400] {
             let smaller_cluster = input(DENSE_TOPOLOGY, "A", &members[..count - 1].join(" "), days, Replicas::Count(1));
             let larger_cluster = input(DENSE_TOPOLOGY, "A", &members[..count].join(" "), days, Replicas::Count(1));
-            // Ideally only one member's share moves. The load bound changes with the member count, which displaces a
-            // few more.
-            let bound = days as usize / count + days as usize / 8 + 2;
+            let bound = days as usize / count + 2;
             for (moved, change) in [
                 (replicas_moved(&smaller_cluster, &larger_cluster), "added"),
                 (replicas_moved(&larger_cluster, &smaller_cluster), "removed"),
@@ -213,57 +211,69 @@ fn adding_or_removing_a_member_moves_few_replicas() {
     }
 }
 
-/// Twenty nodes join a cluster of six, then ten of them leave and five crash. Compares the number of moved replicas
-/// with the minimum: one share per new node, plus all replicas of the departed nodes.
-///
-/// The test allows 1.8 times the minimum. Only the original nodes have the source files, so they keep every first
-/// replica and exceed their fair share. Each change in the member count changes that share and moves some additional
-/// replicas. Ten sets of dates are used to average out the randomness of the hash.
+/// One node has all partitions. Others join, singly and in a crowd, and then leave or are lost.
 #[test]
-fn membership_churn_moves_close_to_minimum() {
-    let mut moved = 0;
-    let mut minimum = 0;
-    for date_set in 0..10 {
-        let mut current = input("A-B A-E B-C B-D D-E E-F", "A", "B C D E F", 43, Replicas::Count(2));
-        for (partition, day) in current.partitions.iter_mut().zip(0..) {
-            partition.id.date = std::iter::successors(Some(partition.id.date), |date| Some(date.next()))
-                .nth(date_set * 50)
-                .expect("the sequence of dates is infinite");
-            partition.team = Some(if day < 11 { "green" } else { "pink" }.into());
-        }
-        for (id, team) in &mut current.members {
-            *team = if ["B", "C"].contains(&id.as_str()) { "green" } else { "pink" }.into();
-        }
-        let replica_count = |input: &PlacementInput, id: &NodeId| place(input).partitions_on(id).len();
-        let mut joined = Vec::new();
-        for number in 1..=20 {
-            let id = NodeId::from(format!("N{number}").as_str());
-            let team_size = |team: &str| current.members.values().filter(|other| other.as_str() == team).count();
-            let (team, leader) = if team_size("green") <= team_size("pink") { ("green", "B") } else { ("pink", "E") };
-            let replicas =
-                2 * current.partitions.iter().filter(|partition| partition.team == Some(team.into())).count();
-            minimum += replicas / (team_size(team) + 1);
-            let mut next = current.clone();
-            next.members.insert(id.clone(), team.into());
-            next.graph.insert(overlay_core::Link::between(&id, &"A".into()));
-            next.graph.insert(overlay_core::Link::between(&id, &leader.into()));
-            moved += replicas_moved(&current, &next);
-            joined.push(id);
-            current = next;
-        }
-        for (id, leaves_gracefully) in joined.iter().take(15).zip((0..).map(|number| number < 10)) {
-            minimum += replica_count(&current, id);
-            let mut next = current.clone();
-            match leaves_gracefully {
-                true => drop(next.members.remove(id)),
-                false => drop(next.lost_members.insert(id.clone())),
-            }
-            moved += replicas_moved(&current, &next);
-            current = next;
+fn every_member_gets_its_share_and_little_else_moves() {
+    for days in [43, 400] {
+        let mut input = input("", "N0", "N0", days, Replicas::Count(2));
+        input.partitions.iter_mut().for_each(|partition| partition.is_imported = true);
+        let mut current = Arc::new(place(&input));
+        let mut size = 1;
+        for next_size in [8, 9, 10, 46, 47, 100, 101, 100, 99, 47, 46, 45] {
+            let id = |number: usize| NodeId::from(format!("N{number}").as_str());
+            input.members = (0..next_size).map(|number| (id(number), Team::from("t"))).collect();
+            input.previous_placement = Some(Arc::clone(&current));
+            let next = Arc::new(place(&input));
+            let share = f64::from(2 * days) / next_size as f64;
+            let held = |placement: &Placement, number| placement.partitions_on(&id(number)).len();
+            let fullest = (0..next_size).map(|number| held(&next, number)).max().unwrap_or(0);
+            assert!(
+                fullest as f64 <= 1.2 * share + 1.5,
+                "{days} days on {next_size}: {fullest} for a share of {share}"
+            );
+            let moved: usize = (0..next_size)
+                .map(|number| {
+                    symmetric_difference(&next.partitions_on(&id(number)), &current.partitions_on(&id(number))).len()
+                        + held(&next, number)
+                        - held(&current, number)
+                })
+                .sum::<usize>()
+                / 2;
+            let needed: usize = (size..next_size).map(|number| held(&next, number)).sum::<usize>()
+                + (next_size..size).map(|number| held(&current, number)).sum::<usize>();
+            assert!(
+                moved <= needed + needed / 10 + 1,
+                "{days} days, {size} to {next_size}: {moved} moved for {needed}"
+            );
+            assert!(share < 1.5 || held(&next, next_size - 1) as f64 >= 0.5 * share, "{days} days on {next_size}");
+            (current, size) = (next, next_size);
         }
     }
-    println!("{moved} replicas moved, minimum {minimum}, ratio {:.2}", moved as f64 / minimum as f64);
-    assert!(moved * 10 <= minimum * 18, "{moved} replicas moved, minimum {minimum}");
+}
+
+#[test]
+fn replicas_move_apart_when_another_host_joins() {
+    let mut input = input(DENSE_TOPOLOGY, "A", "B C", 20, Replicas::Count(2));
+    input.hosts = [("B", "one"), ("C", "one"), ("D", "other")].map(|(id, host)| (id.into(), host.into())).into();
+    input.previous_placement = Some(Arc::new(place(&input)));
+    input.members.insert("D".into(), "t".into());
+    assert_eq!(place(&input).partitions_on(&"D".into()).len(), 20);
+}
+
+#[test]
+fn cut_nodes_match_brute_force() {
+    for seed in 0..300 {
+        let mut random = fastrand::Rng::with_seed(seed);
+        let mut input = input("", "a", "b c d e f g h i", 0, Replicas::Count(2));
+        let extra_links = random.usize(..6);
+        input.graph = random_connected(&mut random, 9, extra_links);
+        let cut_nodes = cut_nodes(&input);
+        for member in input.members.keys() {
+            let is_cut =
+                |cut: &&NodeId| !input.graph.subgraph(&|node| node != *cut).reachable(&input.root).contains(member);
+            assert_eq!(cut_nodes[member], input.members.keys().filter(is_cut).cloned().collect(), "seed {seed}");
+        }
+    }
 }
 
 #[test]
