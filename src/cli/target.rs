@@ -139,7 +139,7 @@ impl Target {
         };
         let topology = members.extend_topology(&self.config.topology(), 0);
         let addresses: Vec<String> =
-            preferred_address.into_iter().chain(topology.succession().into_iter().filter_map(address)).collect();
+            preferred_address.into_iter().chain(topology.succession.iter().filter_map(address)).collect();
         if addresses.is_empty() {
             self.address(&self.config.leader().id)?;
         }

@@ -131,7 +131,7 @@ pub struct ResultArgs {
     /// Return a partial result, with exit code 3, if nodes are unavailable
     #[arg(long)]
     pub allow_partial: bool,
-    /// Fail instead of returning a possibly stale result if no majority of the members is reachable
+    /// Fail instead of returning a possibly stale result if no majority of the voters is reachable
     #[arg(long, conflicts_with_all = ["local", "max_age_ms"])]
     pub require_current: bool,
     /// Time limit [default: the Leader's deadline_s]

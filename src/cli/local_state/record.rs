@@ -67,7 +67,7 @@ impl JoinRecord {
             None => config.process(id).map(|process| (&process.host, process.port)),
         };
         let topology = members.extend_topology(&config.topology(), 0);
-        let peer_addresses = topology.succession().into_iter().filter(|id| **id != self.id).filter_map(address);
+        let peer_addresses = topology.succession.iter().filter(|id| **id != self.id).filter_map(address);
         peer_addresses.filter(|(_, port)| *port != 0).map(|(host, port)| join_host_port(host, port)).collect()
     }
 

@@ -3,6 +3,7 @@
 //! - `failures`, `liveness`, `adopted_links`, `trace`: failure detection and routing around dead nodes.
 //! - `leader_restart`, `succession`: Leader restart and failover.
 //! - `joining`: nodes that join and leave.
+//! - `voters`: members that do not vote, and the replacement of those that do.
 //! - `firewalls`: nodes that cannot dial each other.
 //! - `live_load`: assignment by reported load.
 //! - `simulation`: deterministic simulation with random faults.
@@ -18,3 +19,4 @@ pub mod liveness;
 pub mod simulation;
 pub mod succession;
 pub mod trace;
+pub mod voters;

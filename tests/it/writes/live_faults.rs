@@ -192,7 +192,10 @@ fn run_seed(seed: u64, hosts: &'static [&'static str], has_damage: bool) -> usiz
     let mut rng = Rng::with_seed(seed);
     let has_one_writer = hosts.len() != 2 || seed % 8 >= 4;
     let mode = if has_one_writer { "majority" } else { "available" };
-    let mut cluster = LiveCluster::start_with(hosts, seed, |config| config["write_mode"] = mode.into());
+    let mut cluster = LiveCluster::start_with(hosts, seed, |config| {
+        config["write_mode"] = mode.into();
+        config["membership"] = serde_json::json!({ "voters": if seed % 16 < 8 { 3 } else { 7 } });
+    });
     cluster.write("a", &[("t,sensor=0 a=0i,b=0i", -60)]);
     let model = SharedModel::default();
     for sensor in 1..=3 {
@@ -247,7 +250,7 @@ fn run_seed(seed: u64, hosts: &'static [&'static str], has_damage: bool) -> usiz
 #[ignore = "long"]
 fn no_fault_loses_or_duplicates_an_acknowledged_point() {
     run_seeds(0..8, |seed, totals| {
-        let acknowledged = run_seed(seed, &HOSTS[..[3, 3, 2, 1][seed as usize % 4]], false);
+        let acknowledged = run_seed(seed, &HOSTS[..[3, 4, 2, 1][seed as usize % 4]], false);
         totals.lock().acknowledged += acknowledged as u64;
     });
 }

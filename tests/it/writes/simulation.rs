@@ -191,6 +191,8 @@ impl WriteSimulation {
     ) -> WriteSimulation {
         json["replicas"] = 2.into();
         json["repair_after_s"] = [2, 20][seed as usize % 2].into();
+        // With fewer voters than members, each lasting fault replaces one.
+        json["membership"] = serde_json::json!({ "voters": if seed % 4 < 2 { 3 } else { 7 } });
         let restarts = Arc::new(hosts.iter().map(|host| (*host, AtomicBool::new(false))).collect());
         WriteSimulation {
             seed,

@@ -161,7 +161,10 @@ struct Model {
 /// Increments a counter and deletes readings in one table, while a sensor writes to it.
 fn run_seed(seed: u64) -> usize {
     let mut rng = Rng::with_seed(seed);
-    let mut cluster = LiveCluster::start(&HOSTS, seed);
+    // In odd seeds, a fourth member replaces each voter that fails.
+    let members = &["a", "b", "c", "d"][..3 + seed as usize % 2];
+    let mut cluster =
+        LiveCluster::start_with(members, seed, |json| json["membership"] = serde_json::json!({ "voters": 3 }));
     cluster.write("a", &[("t,sensor=counter n=0i", 0)]);
     let model = Rc::new(RefCell::new(Model::default()));
     let shared = Rc::clone(&model);

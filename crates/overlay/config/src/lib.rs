@@ -213,6 +213,8 @@ pub struct MembershipConfig {
     /// The interval between requests for another member's member list, and between attempts to reach members that are
     /// down; default 30,000.
     pub anti_entropy_interval_ms: u64,
+    /// The number of members that vote while this node leads; default 7.
+    pub voters: usize,
 }
 
 impl MembershipConfig {
@@ -521,12 +523,7 @@ impl Config {
             let holds_data = process.holds_data;
             (process.id.clone(), MemberRole { team, role, holds_data })
         };
-        Topology {
-            version: 0,
-            members: self.processes.values().map(member).collect(),
-            links: self.links(),
-            succession: self.succession.clone(),
-        }
+        Topology::new(0, self.processes.values().map(member).collect(), self.links(), &self.succession)
     }
 
     /// Returns the configured links, whether or not they are up.

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::Path;
 
+use overlay_cluster::consensus::VOTERS_DEFAULT;
 use overlay_core::DateRange;
 
 use super::earlier_form::{directed_processes, missing_teams};
@@ -230,6 +231,7 @@ fn read_membership(section: ConfigSection) -> Option<MembershipConfig> {
     let gossip_interval_ms = section.optional("gossip_interval_ms", 5_000, interval_ms);
     let gossip_fanout = section.optional("gossip_fanout", 2, gossip_fanout);
     let anti_entropy_interval_ms = section.optional("anti_entropy_interval_ms", 30_000, interval_ms);
+    let voters = section.optional("voters", VOTERS_DEFAULT, integer(3, 99));
     section.report_unknown_keys();
     Some(MembershipConfig {
         probe_interval_ms: probe_interval_ms?,
@@ -237,6 +239,7 @@ fn read_membership(section: ConfigSection) -> Option<MembershipConfig> {
         gossip_interval_ms: gossip_interval_ms?,
         gossip_fanout: gossip_fanout?,
         anti_entropy_interval_ms: anti_entropy_interval_ms?,
+        voters: voters?,
     })
 }
 

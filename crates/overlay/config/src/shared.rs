@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use overlay_cluster::routing::{JoinState, JoinedNode, JoinedNodes, Replicas};
-use overlay_core::{NodeId, Role};
+use overlay_core::NodeId;
 use serde_json::{Map, Value, json};
 
 use super::{Config, ConfigError, DEFAULT_TABLE, DatasetConfig, MapConfig, MapTiles, ProcessConfig, join_host_port};
@@ -159,12 +159,6 @@ impl Config {
     pub fn effective_replicas(&self, joined: &JoinedNodes) -> Replicas {
         if self.is_replicas_default && joined.members().next().is_some() { Replicas::Count(2) } else { self.replicas }
     }
-
-    /// Returns the process to which a new node of `team` links: the team leader, or else the Leader.
-    pub fn initial_neighbor(&self, team: &overlay_core::Team) -> &ProcessConfig {
-        let is_team_leader = |process: &&ProcessConfig| process.role == Role::TeamLeader && process.team == *team;
-        self.processes.values().find(is_team_leader).unwrap_or_else(|| self.leader())
-    }
 }
 
 #[cfg(test)]
@@ -179,7 +173,7 @@ mod tests {
             let config = load(file);
             let process = ProcessConfig {
                 id: "N1".into(),
-                role: Role::Worker,
+                role: overlay_core::Role::Worker,
                 team: config.leader().team.clone(),
                 host: "127.0.0.1".into(),
                 port: 7,

@@ -99,14 +99,16 @@ impl CatalogHandle<'_> {
         let ledger = state.consensus.ledger();
         let has_stored = |vote: &Vote| vote.is_stored && vote.ledger.position == ledger.position;
         state.sync.is_synchronized((self.membership.clock)())
-            && ledger.can_vote()
+            && (ledger.can_vote() || !state.takes_part(&self.membership.me))
             && state.consensus.intersects_every_quorum(&state.deciding_view(), has_stored)
     }
 
-    /// Returns the reachable members, possibly including this node, that do not have this node's catalog on disk.
+    /// Returns the reachable members, possibly including this node, that do not have this node's catalog on disk. A
+    /// follower knows that only of the voters and the Leader.
     pub fn lacking_members(&self) -> Vec<NodeId> {
         let state = self.membership.lock();
-        let lacking = state.reachable().filter(|peer| !state.has_same_commits(peer) || !peer.sync.vote.is_stored);
+        let informed = state.reachable().filter(|peer| self.membership.is_informed_about(&state, &peer.origin));
+        let lacking = informed.filter(|peer| !state.has_same_commits(peer) || !peer.sync.vote.is_stored);
         lacking.map(|peer| peer.origin.clone()).collect()
     }
 }

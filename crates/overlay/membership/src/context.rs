@@ -19,7 +19,7 @@ use overlay_runtime::traffic::Traffic;
 use overlay_scheduler::admission::RecentDurations;
 use overlay_scheduler::executor::Clock;
 use parking_lot::Mutex;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 use crate::{AGREEMENT_TIMEOUT, Membership};
 
@@ -40,7 +40,9 @@ pub struct NodeContext {
     pub fingerprint: Fingerprint,
     /// The number of scans for neighbours, mesh sessions and direct reads.
     pub running_scans: AtomicUsize,
-    /// The durations of those that have ended.
+    /// Notified when one of those or a query starts.
+    pub has_started: Notify,
+    /// The durations of the scans that have ended.
     pub scan_times: Mutex<RecentDurations>,
     /// Limits the log lines about them.
     pub scan_log_budget: Mutex<LogBudget>,
@@ -205,6 +207,7 @@ impl ScanGuard {
                 node.fail(Reason::TooManyScans, format!("the limit of {SCANS_MAX} concurrent scans is reached"))
             );
         }
+        node.has_started.notify_one();
         let started_at = node.now();
         let is_logged = query.is_logged() && node.scan_log_budget.lock().admit(started_at);
         Ok(ScanGuard { node: Arc::clone(node), query, started_at, description: is_logged.then(describe) })

@@ -5,20 +5,22 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use overlay_cluster::routing::announcements::DeltaBase;
 use overlay_cluster::routing::cost::LinkMeter;
-use overlay_cluster::routing::{Announcement, Announcements, LinkCost};
+use overlay_cluster::routing::{Announcement, Announcements, JoinedNodes, LinkCost};
 use overlay_cluster::tables::{EntryPatch, Proposal, TableCatalog};
 use overlay_core::NodeId;
 use overlay_core::api::reason::Reason;
 use overlay_core::moment::Moment;
-use overlay_transport::services::{AnnounceResponse, AnnouncementBatch, HelloResponse};
+use overlay_transport::services::{AnnounceResponse, AnnouncementBatch, HelloResponse, Offer};
 use tokio::sync::Notify;
 
 use super::Membership;
+use crate::routes::{DENSE_HEARTBEAT_INTERVAL, HEARTBEAT_INTERVAL, Routes, Urgency};
 
-/// How long a link counts as live after its last successful call.
+/// How long a link counts as live after its last successful call, if it has a heartbeat every second.
 const LINK_TIMEOUT: Duration = Duration::from_secs(4);
-/// How long digests may differ because announcements are in flight.
+/// How long digests may differ because announcements are in flight, likewise.
 const DIGEST_MISMATCH_MAX: Duration = Duration::from_millis(500);
 /// No more announcements are added to a message once its [`partition_entry_count`] reaches this limit, which is about 3
 /// MB. Without it, the announcements of a few nodes with 10,000 partitions each would exceed the message size limit.
@@ -38,6 +40,8 @@ pub(crate) struct NeighborTable {
     rejection: Option<(Option<Reason>, String)>,
     /// A neighbour that rejected this process because it is linked to another one with the same id.
     id_rejected_by: Option<NodeId>,
+    /// When the last call began whose response showed that the neighbour has the same announcements.
+    pub(crate) matched_at: Option<Moment>,
 }
 
 #[derive(Default)]
@@ -48,9 +52,12 @@ struct Neighbor {
     last_success_at: Option<Moment>,
     /// The time of the last incoming call.
     last_call_at: Option<Moment>,
+    /// The time by which the next heartbeat may be later than a second. It is zero once a call has failed.
+    slack: Duration,
     /// The round-trip time, as a moving average over about the last four calls.
     round_trip: Option<Duration>,
     meter: LinkMeter,
+    first_success_at: Option<Moment>,
     /// The cost of a fault that has been injected.
     injected_cost: LinkCost,
     /// The nonce of the process that responded last.
@@ -60,14 +67,18 @@ struct Neighbor {
     differs_since: Option<Moment>,
     /// The origins whose newest announcement has not been sent to the neighbour.
     unsent: BTreeSet<NodeId>,
+    /// Those among them that it has requested, and that are therefore not merely offered.
+    requested: BTreeSet<NodeId>,
     /// By origin, the digest of the partition list that was last sent to the neighbour.
     sent_list_digests: BTreeMap<NodeId, u64>,
     /// The last announcement of each origin that was sent (`sent`) or received (`received`) over this link. The next
     /// announcement is delta-encoded against it, so that a change to one partition does not resend whole lists.
-    sent: BTreeMap<NodeId, Announcement>,
-    received: BTreeMap<NodeId, Announcement>,
-    /// This node's catalog when it prepared the last message.
+    sent: BTreeMap<NodeId, DeltaBase>,
+    received: BTreeMap<NodeId, DeltaBase>,
+    /// This node's catalog, member table and state digest when it prepared the last message.
     sent_catalog: Option<Arc<TableCatalog>>,
+    sent_members: Arc<JoinedNodes>,
+    sent_state_digest: u64,
     /// The time of the last failed call to the neighbour.
     last_failure_at: Option<Moment>,
 }
@@ -77,6 +88,7 @@ pub struct OutgoingBatch {
     pub update: AnnouncementBatch,
     /// Whether the next message can follow before the response. It would overtake a large one, and lack its bases.
     pub is_small: bool,
+    state_digest: u64,
     /// The origins in the message, each with the digest of the partition list that the neighbour will then have.
     origins: Vec<(NodeId, Option<u64>)>,
 }
@@ -84,7 +96,7 @@ pub struct OutgoingBatch {
 impl NeighborTable {
     pub(crate) fn new<'a>(neighbors: impl Iterator<Item = &'a NodeId>) -> NeighborTable {
         let links = neighbors.map(|id| (id.clone(), Neighbor::default())).collect();
-        NeighborTable { links, rejection: None, id_rejected_by: None }
+        NeighborTable { links, rejection: None, id_rejected_by: None, matched_at: None }
     }
 
     /// Returns the notification that wakes the task of a link.
@@ -92,15 +104,56 @@ impl NeighborTable {
         self.links.get(neighbor).map(|entry| Arc::clone(&entry.wakeup)).unwrap_or_default()
     }
 
-    /// Wakes the task of every link that has announcements queued.
-    pub(crate) fn notify_pending(&self) {
-        self.links.values().filter(|entry| !entry.unsent.is_empty()).for_each(|entry| entry.wakeup.notify_one());
+    /// Wakes the task of each link that is at least `due`, and has not sent all announcements or this state digest.
+    pub(crate) fn notify_due(&self, me: &NodeId, routes: &Routes, state_digest: u64, due: Urgency, now: Moment) {
+        for (id, entry) in &self.links {
+            let has_leaders_news =
+                entry.sent_state_digest != state_digest || entry.unsent.iter().any(|origin| routes.is_leader(origin));
+            let has_news = has_leaders_news || !entry.unsent.is_empty();
+            if has_news && routes.urgency(me, id, has_leaders_news, now) <= due {
+                entry.wakeup.notify_one();
+            }
+        }
     }
 
-    /// Queues the announcement of `origin` for one neighbour.
+    /// Wakes the task of every link.
+    pub(crate) fn notify_all(&self) {
+        self.links.values().for_each(|entry| entry.wakeup.notify_one());
+    }
+
+    /// Queues an announcement for one neighbour, unless it has been sent this revision.
+    pub(crate) fn enqueue_unless_sent(&mut self, neighbor: &NodeId, announcement: &Announcement) {
+        let Announcement { origin, nonce, sequence, sync, .. } = announcement;
+        let is_sent =
+            |base: &DeltaBase| (base.nonce, base.sequence, base.revision) == (*nonce, *sequence, sync.revision);
+        if let Some(entry) = self.links.get_mut(neighbor)
+            && neighbor != origin
+            && !entry.sent.get(origin).is_some_and(is_sent)
+        {
+            entry.unsent.insert(origin.clone());
+        }
+    }
+
+    /// Withdraws the announcement of `origin` from the queue of a neighbour that has it already.
+    pub(crate) fn dequeue(&mut self, neighbor: &NodeId, origin: &NodeId) {
+        if let Some(entry) = self.links.get_mut(neighbor) {
+            entry.unsent.remove(origin);
+            entry.requested.remove(origin);
+        }
+    }
+
+    pub(crate) fn last_success_at(&self, neighbor: &NodeId) -> Option<Moment> {
+        self.links.get(neighbor)?.last_success_at
+    }
+
+    pub(crate) fn is_called_by(&self, neighbor: &NodeId, now: Moment) -> bool {
+        self.links.get(neighbor).is_some_and(|entry| entry.has_called_recently(now))
+    }
+
+    /// Queues the announcement of `origin` for one neighbour that lacks it.
     pub(crate) fn enqueue(&mut self, neighbor: &NodeId, origin: NodeId) {
         if let Some(entry) = self.links.get_mut(neighbor) {
-            entry.unsent.insert(origin);
+            entry.request(origin);
         }
     }
 
@@ -110,6 +163,8 @@ impl NeighborTable {
         neighbor: &NodeId,
         me: &NodeId,
         incarnation: u64,
+        state_digest: u64,
+        only_offers: bool,
         all_announcements: &Announcements,
     ) -> OutgoingBatch {
         let mut update = AnnouncementBatch {
@@ -119,22 +174,29 @@ impl NeighborTable {
             bases: Default::default(),
             entries: Vec::new(),
             proposal: Vec::new(),
+            members: JoinedNodes::default(),
+            offers: Vec::new(),
         };
         let mut origins = Vec::new();
         let mut entry_count = 0;
         if let Some(entry) = self.links.get_mut(neighbor) {
+            entry.sent_state_digest = state_digest;
             while entry_count < UPDATE_ENTRIES_MAX
                 && let Some(origin) = entry.unsent.pop_first()
             {
-                let Some(mut announcement) = all_announcements.get_including_expired(&origin).cloned() else {
+                let Some(announcement) = all_announcements.get_including_expired(&origin) else { continue };
+                if !entry.requested.remove(&origin) && only_offers && origin != *me {
+                    let (incarnation, sequence) = announcement.number();
+                    update.offers.push(Offer { origin, incarnation, sequence });
                     continue;
-                };
+                }
+                let mut announcement = announcement.clone();
                 let list_digest = (!announcement.lacks_partition_list()).then_some(announcement.partition_list_digest);
                 if entry.sent_list_digests.get(&origin) == Some(&announcement.partition_list_digest) {
                     announcement.partition_list = None;
                 }
                 // A failed call is followed by a hello, which clears `sent`.
-                let base = entry.sent.insert(origin.clone(), announcement.clone());
+                let base = entry.sent.insert(origin.clone(), announcement.delta_base());
                 if let Some(base) = base.filter(|base| base.nonce == announcement.nonce) {
                     update.bases.insert(origin.clone(), base.sequence);
                     announcement = announcement.symmetric_diff(&base);
@@ -147,7 +209,7 @@ impl NeighborTable {
                 entry.wakeup.notify_one();
             }
         }
-        OutgoingBatch { update, is_small: entry_count <= SMALL_ENTRIES_MAX, origins }
+        OutgoingBatch { update, is_small: entry_count <= SMALL_ENTRIES_MAX, state_digest, origins }
     }
 
     /// Records an incoming call. Returns whether it is the first within [`LINK_TIMEOUT`], or `None` if there is no
@@ -167,6 +229,7 @@ impl NeighborTable {
             entry.is_over_unix_socket = response.is_over_unix_socket;
             entry.sent_list_digests.clear();
             entry.sent.clear();
+            entry.sent_members = Arc::default();
             entry.unsent.extend(all_announcements.iter().map(|announcement| announcement.origin.clone()));
         }
     }
@@ -184,6 +247,7 @@ impl NeighborTable {
         let entry = self.links.get_mut(neighbor)?;
         let was_live = entry.is_live(now);
         entry.last_success_at = Some(now);
+        entry.first_success_at.get_or_insert(now);
         entry.process_nonce = Some(response.nonce);
         entry.round_trip = Some(entry.round_trip.map_or(elapsed, |average| (average * 3 + elapsed) / 4));
         entry.meter.record_round_trip(elapsed, now);
@@ -191,6 +255,9 @@ impl NeighborTable {
             .sent_list_digests
             .extend(outgoing.origins.iter().filter_map(|(origin, list)| Some((origin.clone(), (*list)?))));
         entry.compare_digest(all_announcements, response.digest, now);
+        if response.digest == all_announcements.digest() {
+            self.matched_at = self.matched_at.max(Some(now.before(elapsed)));
+        }
         for origin in &response.resend {
             let was_delta = outgoing.update.bases.contains_key(origin);
             // A delta also fails if it overtakes its base. The neighbour then still has the partition list.
@@ -204,8 +271,9 @@ impl NeighborTable {
             let was_omitted = |sent: &Announcement| sent.origin == *origin && sent.partition_list.is_none();
             let has_list =
                 all_announcements.get(origin).is_some_and(|announcement| announcement.partition_list.is_some());
-            if was_delta || has_list && outgoing.update.announcements.iter().any(was_omitted) {
-                entry.unsent.insert(origin.clone());
+            let was_offered = outgoing.update.offers.binary_search_by_key(&origin, |offer| &offer.origin).is_ok();
+            if was_offered || was_delta || has_list && outgoing.update.announcements.iter().any(was_omitted) {
+                entry.request(origin.clone());
             }
         }
         Some(!was_live)
@@ -215,6 +283,7 @@ impl NeighborTable {
     fn record_failure(&mut self, neighbor: &NodeId, is_down: bool, now: Moment) -> bool {
         let Some(entry) = self.links.get_mut(neighbor) else { return false };
         entry.last_failure_at = Some(now);
+        entry.slack = Duration::ZERO;
         entry.sent_catalog = None;
         let was_live = entry.last_success_at.is_some();
         if is_down || !entry.is_live(now) {
@@ -247,14 +316,20 @@ impl NeighborTable {
     }
 
     /// Returns the cost of each of `links` that leaves the host, or has been slowed. On one machine, only a lack of CPU time
-    /// makes other calls slow.
-    pub(crate) fn costs(&self, links: &[NodeId], is_one_machine: bool) -> BTreeMap<NodeId, LinkCost> {
+    /// makes other calls slow. A link that came up after `measured_since` counts as part of a LAN.
+    pub(crate) fn costs(
+        &self,
+        links: &[NodeId],
+        is_one_machine: bool,
+        measured_since: Moment,
+    ) -> BTreeMap<NodeId, LinkCost> {
         let mut costs = BTreeMap::new();
         for (id, entry) in self.links.iter().filter(|(id, _)| links.contains(id)) {
             if entry.injected_cost != LinkCost::default() {
                 costs.insert(id.clone(), entry.injected_cost);
             } else if !is_one_machine && !entry.is_over_unix_socket {
-                costs.insert(id.clone(), entry.meter.cost().at_least_lan());
+                let is_measured = entry.first_success_at <= Some(measured_since);
+                costs.insert(id.clone(), if is_measured { entry.meter.cost().at_least_lan() } else { LinkCost::LAN });
             }
         }
         costs
@@ -287,7 +362,7 @@ impl NeighborTable {
             (Some(_), _) => return None,
         };
         if all_announcements.accepts(&decoded.origin) {
-            received.insert(decoded.origin.clone(), Announcement { partition_list: None, ..decoded.clone() });
+            received.insert(decoded.origin.clone(), decoded.delta_base());
         }
         Some(decoded)
     }
@@ -308,18 +383,10 @@ impl NeighborTable {
         live.map(|(id, _)| id.clone()).collect()
     }
 
-    /// Returns the time of the last response from any neighbour through which `node` is reachable.
-    pub(crate) fn last_response_towards(
-        &self,
-        me: &NodeId,
-        node: &NodeId,
-        all_announcements: &Announcements,
-    ) -> Option<Moment> {
-        let graph = all_announcements.graph();
-        let reachable_from_node = graph.subgraph(&|other| other != me).reachable(node);
-        let next_hops =
-            graph.neighbors(me).filter(|neighbor| *neighbor == node || reachable_from_node.contains(*neighbor));
-        next_hops.filter_map(|neighbor| self.links.get(neighbor)?.last_success_at).max()
+    /// Returns the time of the last response from any of `neighbors`, as if they had a heartbeat every second.
+    pub(crate) fn last_response_from(&self, neighbors: &[NodeId], now: Moment) -> Option<Moment> {
+        let entries = neighbors.iter().filter_map(|neighbor| self.links.get(neighbor));
+        entries.filter_map(|entry| Some(now.min(entry.last_success_at? + entry.slack))).max()
     }
 
     /// Queues the announcement of `origin` for every neighbour except `sender` and the origin itself.
@@ -335,16 +402,35 @@ impl NeighborTable {
 impl Membership {
     /// Returns the next message for a neighbour. If nothing is queued, the empty message serves as a heartbeat.
     ///
-    /// The message includes a small change of the catalog, which saves the round trips of a reconciliation.
+    /// The message includes the changes of the member table, without which the neighbour would drop the announcements of
+    /// new members. It also includes a small change of the catalog, which saves the round trips of a reconciliation.
     pub fn next_outgoing(&self, neighbor: &NodeId) -> OutgoingBatch {
         let mut guard = self.lock();
         let state = &mut *guard;
-        let mut outgoing =
-            state.neighbors.next_outgoing(neighbor, &self.me, state.own.incarnation(), &state.announcements);
+        let incarnation = state.own.incarnation();
+        let state_digest = self.state_digest(state);
+        let only_offers = !state.routes.pushes_to(&self.me, neighbor);
+        let mut outgoing = state.neighbors.next_outgoing(
+            neighbor,
+            &self.me,
+            incarnation,
+            state_digest,
+            only_offers,
+            &state.announcements,
+        );
         let catalog = Arc::clone(state.tables.catalog());
         let Some(link) = state.neighbors.links.get_mut(neighbor) else { return outgoing };
+        if !Arc::ptr_eq(&link.sent_members, state.members.nodes()) {
+            outgoing.update.members = state.members.nodes().changes_since(&link.sent_members);
+            link.sent_members = Arc::clone(state.members.nodes());
+        }
         let Some(earlier) = link.sent_catalog.replace(Arc::clone(&catalog)) else { return outgoing };
         let Some(peer) = state.announcements.get(neighbor) else { return outgoing };
+        // Nothing tells whether other neighbours lack the change, and their own parents send it.
+        let may_lack = self.is_informed_about(state, neighbor) || state.routes.is_child(&self.me, neighbor);
+        if !may_lack || Arc::ptr_eq(&earlier, &catalog) {
+            return outgoing;
+        }
         let lacks_commits = !state.has_same_commits(peer);
         let proposal = catalog.proposal().map(Proposal::stamp);
         let lacks_proposal = peer.sync.vote.ledger.proposal() != proposal;
@@ -372,7 +458,7 @@ impl Membership {
     /// Returns whether a neighbour has recently sent announcements or a heartbeat.
     pub fn is_called_by(&self, neighbor: &NodeId) -> bool {
         let now = (self.clock)();
-        self.lock().neighbors.links.get(neighbor).is_some_and(|entry| entry.has_called_recently(now))
+        self.lock().neighbors.is_called_by(neighbor, now)
     }
 
     /// Removes a link that is not in the configuration.
@@ -381,31 +467,35 @@ impl Membership {
         self.announce_self();
     }
 
-    /// Records that the neighbour accepted a message and responded after `elapsed`.
+    /// Records that the neighbour accepted a message and responded after `elapsed`. Returns whether the two nodes should
+    /// reconcile their catalogs, member tables, tokens or partition lists.
     pub fn announce_succeeded(
         &self,
         neighbor: &NodeId,
         outgoing: &OutgoingBatch,
         response: &AnnounceResponse,
         elapsed: Duration,
-    ) {
+    ) -> bool {
         let now = (self.clock)();
-        let came_up = {
-            let state = &mut *self.lock();
-            let recorded =
-                state.neighbors.record_success(neighbor, outgoing, response, elapsed, &state.announcements, now);
-            let Some(came_up) = recorded else { return };
-            if let Some(load) = response.load {
-                state.loads.record_report(neighbor, load, now);
-            }
-            came_up
-        };
+        let mut guard = self.lock();
+        let state = &mut *guard;
+        let recorded = state.neighbors.record_success(neighbor, outgoing, response, elapsed, &state.announcements, now);
+        let Some(came_up) = recorded else { return false };
+        if let Some(entry) = state.neighbors.links.get_mut(neighbor) {
+            entry.slack =
+                if state.routes.is_dense() { DENSE_HEARTBEAT_INTERVAL - HEARTBEAT_INTERVAL } else { Duration::ZERO };
+        }
+        if let Some(load) = response.load {
+            state.loads.record_report(neighbor, load, now);
+        }
         if came_up {
             tracing::info!(%neighbor, "link up");
-            self.announce_self();
+            self.announce_locked(state, now);
         } else if !response.resend.is_empty() {
-            self.notify_changed(&self.lock());
+            state.neighbors.notifier(neighbor).notify_one();
         }
+        // A change since the call began is sent with the next one.
+        ![outgoing.state_digest, self.state_digest(state)].contains(&response.state_digest)
     }
 
     /// Records a completed handshake, and queues the announcements of all live nodes for the neighbour.
@@ -491,21 +581,26 @@ fn partition_entry_count(announcement: &Announcement) -> usize {
 }
 
 impl Neighbor {
+    fn request(&mut self, origin: NodeId) {
+        self.requested.insert(origin.clone());
+        self.unsent.insert(origin);
+    }
+
     /// Performs anti-entropy: queues all announcements for a neighbour whose digest has differed for too long. The
     /// neighbour does likewise.
     fn compare_digest(&mut self, own_announcements: &Announcements, digest: u64, now: Moment) {
         self.differs_since = (own_announcements.digest() != digest).then(|| self.differs_since.unwrap_or(now));
-        if self.differs_since.take_if(|since| now.since(*since) >= DIGEST_MISMATCH_MAX).is_some() {
+        if self.differs_since.take_if(|since| now.since(*since) >= DIGEST_MISMATCH_MAX + self.slack).is_some() {
             self.unsent.extend(own_announcements.iter().map(|announcement| announcement.origin.clone()));
             self.wakeup.notify_one();
         }
     }
 
     fn has_called_recently(&self, now: Moment) -> bool {
-        self.last_call_at.is_some_and(|called_at| now.since(called_at) <= LINK_TIMEOUT)
+        self.last_call_at.is_some_and(|called_at| now.since(called_at) <= LINK_TIMEOUT + self.slack)
     }
 
     fn is_live(&self, now: Moment) -> bool {
-        self.last_success_at.is_some_and(|at| now.since(at) <= LINK_TIMEOUT)
+        self.last_success_at.is_some_and(|at| now.since(at) <= LINK_TIMEOUT + self.slack)
     }
 }

@@ -3,10 +3,11 @@
 //! A live member's list arrives with its announcements. A dead member's list is relayed by the nodes that stored it, so
 //! that a Leader with an empty or restored disk can still determine which partitions exist.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 
 use overlay_cluster::routing::inventory::{Inventory, ListVersion, UNLISTED};
-use overlay_cluster::routing::{Announcement, Announcements};
+use overlay_cluster::routing::{Announcement, Announcements, Topology};
 use overlay_core::NodeId;
 use overlay_runtime::journal::Journal;
 use overlay_runtime::state_dir::{StateDir, StateError};
@@ -20,10 +21,13 @@ const RECONCILED_PARTITIONS_MAX: usize = 20_000;
 
 /// The stored partition list of every member.
 ///
-/// Invariant: every change to the inventories is passed to the journal. A failed write is logged and not fatal.
+/// Invariant: every change to the inventories is in `unsaved`, or was passed to the journal. A failed write is logged and not fatal.
 pub(crate) struct InventoryStore {
     stored: StoredInventories,
     journal: Journal,
+    unsaved: Vec<StoredChange>,
+    /// The last digest of the lists, with the version of the topology and the number of changes that it is for.
+    digest: Cell<Option<((u64, u64), u64)>>,
 }
 
 impl InventoryStore {
@@ -32,11 +36,22 @@ impl InventoryStore {
             Journal::open::<StoredInventories, StoredChange>(state_dir.data_file(INVENTORIES_FILE), state_dir.disk())?;
         let (mut stored, changes) = replay.unwrap_or_default();
         changes.iter().for_each(|change| stored.apply(change));
-        Ok(InventoryStore { stored, journal })
+        Ok(InventoryStore { stored, journal, unsaved: Vec::new(), digest: Cell::new(None) })
     }
 
     pub(crate) fn stored(&self) -> &StoredInventories {
         &self.stored
+    }
+
+    /// Returns a digest of the lists of all members.
+    pub(crate) fn lists_digest(&self, topology: &Topology) -> u64 {
+        let inputs = (topology.version, self.stored.change_count());
+        if let Some((_, digest)) = self.digest.get().filter(|(cached, _)| *cached == inputs) {
+            return digest;
+        }
+        let digest = self.stored.lists_digest(topology.members.keys());
+        self.digest.set(Some((inputs, digest)));
+        digest
     }
 
     /// Stores the partition list and the served partitions from a member's current announcement, if there is one.
@@ -45,17 +60,29 @@ impl InventoryStore {
         let change = announcement
             .filter(|current| !current.lacks_partition_list())
             .and_then(|current| self.stored.replace(current));
-        self.journal_change(change);
+        self.unsaved.extend(change);
     }
 
     /// Stores an inventory that a neighbour passed on.
     fn import(&mut self, node: NodeId, inventory: Inventory) {
         let change = self.stored.import(node, inventory);
-        self.journal_change(change);
+        self.unsaved.extend(change);
     }
 
-    fn journal_change(&mut self, change: Option<StoredChange>) {
-        if let Some(Err(error)) = change.map(|change| self.journal.record(&change, || &self.stored)) {
+    /// Saves the changes if a partition list is among them. The partitions that members serve only explain a gap, and change
+    /// with each replica of any member, so they wait for the next tick.
+    pub(crate) fn save_lists(&mut self) {
+        if self.unsaved.iter().any(|change| matches!(change, StoredChange::Inventory { .. })) {
+            self.save();
+        }
+    }
+
+    /// Journals all changes with one write.
+    pub(crate) fn save(&mut self) {
+        let changes = std::mem::take(&mut self.unsaved);
+        if !changes.is_empty()
+            && let Err(error) = self.journal.record(&StoredChange::Several { changes }, || &self.stored)
+        {
             tracing::warn!(%error, "the inventories could not be stored");
         }
     }

@@ -27,8 +27,8 @@ const TOKEN_LIFETIME: Duration = Duration::from_secs(3600);
 /// The maximum number of unused tokens. Issuing another one evicts the oldest.
 const TOKENS_MAX: usize = 100;
 const WATCH_INTERVAL: Duration = Duration::from_millis(250);
-/// A single node watches only for pauses.
-const LONE_WATCH_INTERVAL: Duration = Duration::from_secs(1);
+/// The same while there is no token to discard.
+const IDLE_WATCH_INTERVAL: Duration = Duration::from_secs(1);
 /// The longest gap between two checks that does not count as a pause. Neighbours drop a silent link after 4 s.
 const PAUSE_MAX: Duration = Duration::from_secs(3);
 
@@ -90,9 +90,9 @@ impl JoinTokens {
     /// Checks for pauses and returning members until the node stops.
     pub async fn watch(self: Arc<Self>) -> Infallible {
         let mut ticks = periodic(WATCH_INTERVAL);
-        let mut lone_ticks = periodic(LONE_WATCH_INTERVAL);
+        let mut idle_ticks = periodic(IDLE_WATCH_INTERVAL);
         loop {
-            let timer = if self.node.membership.is_alone() { &mut lone_ticks } else { &mut ticks };
+            let timer = if self.state.lock().expiries.is_empty() { &mut idle_ticks } else { &mut ticks };
             timer.tick().await;
             drop(self.lock_and_prune());
         }

@@ -1,13 +1,14 @@
 //! Proves that a Leader's state is current, without a round trip for each query.
 //!
-//! The Leader announces a numbered *poll*, and its followers repeat the number. Once enough of them have, no other
+//! The Leader announces a numbered *poll*, and the voters repeat the number. Once enough of them have, no other
 //! Leader was established when the poll was sent. A new Leader acknowledges nothing until [`LEASE`] has passed since
 //! then, so the proof holds for that long (Gray and Cheriton, "Leases", 1989). Only the rates of the clocks matter.
 //!
 //! The new Leader's quorum includes a node that responded to that poll. Each promise therefore includes the remaining
 //! duration of the sender's most recent lease grant. That duration is zero if the old Leader timed out.
 //!
-//! Polls are sent on demand, so an idle cluster sends none. Each response also carries a clock reading.
+//! Polls are sent on demand, so an idle cluster sends none. They are [routed](super::routes), and flooded only if that
+//! fails. Each response also carries a clock reading.
 
 use std::time::Duration;
 
@@ -25,7 +26,9 @@ const LEASE: Duration = Duration::from_secs(2);
 const RENEW_AFTER: Duration = Duration::from_secs(1);
 /// The lease plus 10% for clocks that run at different rates.
 const TAKEOVER_DELAY: Duration = Duration::from_millis(2_200);
-/// How long to wait for the clocks of all reachable members before using those of a majority.
+/// How long a poll waits for its responses before it is flooded. A link on its route may have failed unnoticed.
+const FLOOD_AFTER: Duration = Duration::from_secs(1);
+/// How long to wait for the clocks of all reachable voters before using those of a majority.
 const CLOCKS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The state of polling in the current ballot.
@@ -73,8 +76,8 @@ impl Lease {
         }
     }
 
-    fn answer_poll(&mut self, number: u64, now: Moment, unix_ms: u64) {
-        self.poll = Poll { number, unix_ms };
+    fn answer_poll(&mut self, poll: Poll, now: Moment) {
+        self.poll = poll;
         self.contributed_at = now;
     }
 
@@ -89,7 +92,7 @@ impl Lease {
     }
 
     fn send_poll(&mut self, now: Moment, unix_ms: u64) {
-        self.answer_poll(self.poll.number + 1, now, unix_ms);
+        self.answer_poll(Poll { number: self.poll.number + 1, unix_ms, is_flooded: false }, now);
         self.pending_since = Some(now);
     }
 }
@@ -122,26 +125,38 @@ impl Membership {
         state.lease.follow_ledger(state.consensus.ledger(), now);
         if !self.is_leader() {
             let leader = state.announcements.get(&self.leader().id).filter(|leader| has_promised(&leader.sync.vote));
-            let number = leader.map_or(0, |leader| leader.sync.poll.number);
-            if number > state.lease.poll.number {
-                state.lease.answer_poll(number, now, self.unix_ms());
+            let poll = leader.map(|leader| leader.sync.poll).unwrap_or_default();
+            let answered = state.lease.poll;
+            let is_new = poll.number > answered.number
+                || (poll.number == answered.number && poll.is_flooded != answered.is_flooded);
+            if is_new && state.takes_part(&self.me) {
+                state.lease.answer_poll(Poll { unix_ms: self.unix_ms(), ..poll }, now);
             }
             return;
         }
-        if state.lease.pending_since.is_some() && state.is_poll_successful() {
-            state.lease.confirmed_at = state.lease.pending_since.take();
+        if let Some(sent_at) = state.lease.pending_since {
+            if state.is_poll_successful() {
+                state.lease.confirmed_at = state.lease.pending_since.take();
+                state.lease.poll.is_flooded = false;
+            } else if now.since(sent_at) >= FLOOD_AFTER {
+                state.lease.poll.is_flooded = true;
+            }
         }
-        if state.lease.exclusive_from.is_some() {
+        if state.lease.exclusive_from.is_some_and(|from| from <= now) {
             return;
         }
         let followers = state.reachable().filter(|peer| has_promised(&peer.sync.vote));
         let longest_ms = followers.map(|peer| peer.sync.earlier_lease_ms).max().unwrap_or(0);
-        state.lease.earlier_lease =
-            Duration::from_millis(longest_ms).min(TAKEOVER_DELAY).max(state.lease.earlier_lease);
+        if state.lease.exclusive_from.is_none() {
+            state.lease.earlier_lease =
+                Duration::from_millis(longest_ms).min(TAKEOVER_DELAY).max(state.lease.earlier_lease);
+        }
         if state.consensus.is_established() {
+            state.lease.exclusive_from.get_or_insert(now + state.lease.earlier_lease);
             // A node gives up its own lease when it promises another ballot.
-            let is_unanimous = state.consensus.is_unanimous(&state.view(|_| true), has_promised);
-            state.lease.exclusive_from = Some(if is_unanimous { now } else { now + state.lease.earlier_lease });
+            if state.consensus.is_unanimous(&state.view(|_| true), has_promised) {
+                state.lease.exclusive_from = Some(now);
+            }
         }
     }
 
@@ -149,9 +164,9 @@ impl Membership {
     pub(crate) async fn wait_for_earlier_leases(&self) {
         let exclusive_from = self.lock().lease.exclusive_from;
         let remaining = exclusive_from.map_or(TAKEOVER_DELAY, |from| from.since((self.clock)()));
-        if !remaining.is_zero() {
-            tokio::time::sleep(remaining).await;
-        }
+        let has_ended = |state: &mut MembershipState, now| state.lease.exclusive_from.filter(|from| *from <= now);
+        // The timeout is the end of the leases.
+        let _ = self.wait_for(remaining, has_ended).await;
     }
 
     /// Returns whether [`Membership::confirm_current`] would succeed at once. Sends no poll.
@@ -192,7 +207,7 @@ impl Membership {
         })
     }
 
-    /// Returns the lower median of the reachable members' clocks, in Unix milliseconds. One clock that is ahead cannot
+    /// Returns the lower median of the reachable voters' clocks, in Unix milliseconds. One clock that is ahead cannot
     /// advance it, except on a single node.
     ///
     /// # Errors
@@ -208,7 +223,7 @@ impl Membership {
             if !self.is_leader() || !is_enough(state, &reachable) {
                 return Some(Err(self.no_majority(state, &reachable)));
             }
-            let reachable_count = reachable.votes.len();
+            let reachable_count = reachable.votes.keys().filter(|id| state.takes_part(id)).count();
             if sent.is_none_or(|(ballot, _)| ballot != state.lease.ballot) {
                 self.send_poll(state, now);
                 sent = Some((state.lease.ballot, state.lease.poll.number));
@@ -217,7 +232,7 @@ impl Membership {
             let responses = state.reachable().filter(|peer| respondents.votes.contains_key(&peer.origin));
             let mut clocks: Vec<u64> = responses.map(|peer| peer.sync.poll.unix_ms).collect();
             clocks.sort_unstable();
-            let is_complete = is_enough(state, &respondents) && (clocks.len() == reachable_count || now >= deadline);
+            let is_complete = is_enough(state, &respondents) && (clocks.len() >= reachable_count || now >= deadline);
             is_complete.then(|| Ok(clocks[(clocks.len() - 1) / 2]))
         };
         self.wait_for(super::AGREEMENT_TIMEOUT, outcome).await?
@@ -247,7 +262,7 @@ mod tests {
             lease.earlier_lease_ms()
         };
         assert_eq!(promise_at(&mut lease, &mut ledger, 1_200), 2_000);
-        lease.answer_poll(1, at(5_000), 0);
+        lease.answer_poll(Poll { number: 1, ..Poll::default() }, at(5_000));
         assert_eq!(promise_at(&mut lease, &mut ledger, 6_000), 1_200);
         assert_eq!(promise_at(&mut lease, &mut ledger, 7_000), 200);
         assert_eq!(promise_at(&mut lease, &mut ledger, 8_000), 0);

@@ -11,6 +11,7 @@
 //!
 //! - `local_state`: this node's own announcement.
 //! - `flooding`: link state and the announcements queued for each neighbour.
+//! - `routes`: the links on which those are sent at once, later or never.
 //! - `liveness`: which members are alive.
 //! - `member_table`: the members that joined at run time.
 //! - `tables`: the replica of the table catalog.
@@ -74,6 +75,7 @@ mod pinned_partitions;
 mod placement;
 pub mod probing;
 mod replica_locations;
+mod routes;
 mod synchronization;
 pub mod table_partitions;
 mod tables;
@@ -102,7 +104,7 @@ use overlay_runtime::environment::WallClock;
 use overlay_runtime::state_dir::{StateDir, StateError};
 use overlay_scheduler::executor::Clock;
 use overlay_scheduler::guarded_state::GuardedState;
-use overlay_transport::services::{AnnounceResponse, AnnouncementBatch};
+use overlay_transport::services::{AnnounceResponse, AnnouncementBatch, Offer};
 use tables::CatalogReplica;
 use tokio::sync::{Notify, watch};
 
@@ -119,6 +121,8 @@ use member_table::MemberTable;
 use pinned_partitions::SnapshotReaders;
 use placement::Placer;
 pub use replica_locations::PlacementHandle;
+use routes::Routes;
+pub use routes::{HEARTBEAT_INTERVAL, LinkPace};
 pub use synchronization::AGREEMENT_TIMEOUT;
 use synchronization::Synchronization;
 pub use tables::stored_catalog;
@@ -152,6 +156,7 @@ struct MembershipState {
     own: LocalState,
     announcements: Announcements,
     neighbors: NeighborTable,
+    routes: Routes,
     liveness: LivenessTable,
     members: MemberTable,
     tables: CatalogReplica,
@@ -161,6 +166,8 @@ struct MembershipState {
     readers: SnapshotReaders,
     sync: Synchronization,
     consensus: Consensus,
+    /// The members in the order in which they should vote. Empty unless this node leads.
+    voter_ranking: Vec<NodeId>,
     lease: Lease,
     loads: LiveLoads,
 }
@@ -174,7 +181,12 @@ impl MembershipState {
     /// Queues the current announcement of `origin` for every neighbour but `sender`, and stores its partition list.
     fn propagate(&mut self, origin: &NodeId, sender: Option<&NodeId>) {
         self.neighbors.enqueue_for_all(origin, sender);
-        self.inventories.record(self.announcements.get(origin));
+        let announcement = self.announcements.get(origin);
+        self.inventories.record(announcement);
+        // The tree has failed this poll already.
+        if announcement.is_some_and(|announcement| announcement.sync.poll.is_flooded) {
+            self.neighbors.notify_all();
+        }
     }
 }
 
@@ -226,6 +238,7 @@ impl Membership {
             own: LocalState::new(me.clone(), incarnation, process, topology.holds_data(&me), source_partitions),
             announcements: Announcements::new(me.clone(), ids, config.membership.probe_settings().down_after),
             neighbors: NeighborTable::new(topology.links.neighbors(&me)),
+            routes: Routes::default(),
             liveness: LivenessTable::new(now),
             members,
             tables,
@@ -234,7 +247,8 @@ impl Membership {
             placer,
             readers: SnapshotReaders::default(),
             sync: Synchronization::new(nonce, now, Arc::clone(&wall_clock)),
-            consensus: Consensus::new(nonce, config.write_mode, ledger),
+            consensus: Consensus::new(nonce, config.write_mode, config.membership.voters, ledger),
+            voter_ranking: Vec::new(),
             lease: Lease::new(now),
             loads: LiveLoads::default(),
         };
@@ -339,7 +353,7 @@ impl Membership {
     fn follow_succession(&self, state: &mut MembershipState, now: Moment) {
         let is_starting = now < state.liveness.grace_end();
         let topology = self.topology();
-        state.liveness.update_unlinked(&topology, &self.me, &state.announcements, now);
+        state.liveness.update_unlinked(&topology, &state.announcements, now);
         // Links come up one at a time during startup.
         let mut excluded_nodes = if is_starting { BTreeSet::new() } else { state.liveness.unlinked_members(now) };
         // A leaving node accepts no more writes, and another node completes its removal.
@@ -375,16 +389,11 @@ impl Membership {
         });
     }
 
-    fn notify_changed(&self, state: &MembershipState) {
-        state.neighbors.notify_pending();
-        self.changed.notify();
-    }
-
     /// Applies a neighbour's announcements, and forwards the new ones to the other neighbours.
     pub fn receive(&self, update: AnnouncementBatch) -> Result<AnnounceResponse, Failure> {
         let now = (self.clock)();
         let mut resend = Vec::new();
-        let mut has_new_announcement = false;
+        let mut has_news = false;
         let mut is_incarnation_raised = false;
         let (incarnation, has_reconnected) = {
             let state = &mut *self.lock();
@@ -392,6 +401,7 @@ impl Membership {
                 let message = format!("{} has no link to {}", self.me, update.from);
                 return Err(Failure::new(Reason::NotANeighbor, message).with_node(&self.me));
             };
+            has_news |= self.merge_members(state, &update.members);
             for announcement in update.announcements {
                 let origin = announcement.origin.clone();
                 let base = update.bases.get(&origin);
@@ -401,14 +411,23 @@ impl Membership {
                     continue;
                 };
                 let number = announcement.number();
+                let version = (number, announcement.sync.revision, announcement.nonce);
                 let outcome = state.announcements.receive(announcement, now);
-                if state.announcements.get(&origin).is_some_and(Announcement::lacks_partition_list) {
+                let stored = state.announcements.get(&origin);
+                if stored.is_some_and(|stored| (stored.number(), stored.sync.revision, stored.nonce) == version) {
+                    state.neighbors.dequeue(&update.from, &origin);
+                }
+                if stored.is_some_and(Announcement::lacks_partition_list) {
                     resend.push(origin.clone());
                 }
                 match outcome {
                     ReceiveOutcome::Fresh | ReceiveOutcome::NeedsPartitionList => {
-                        has_new_announcement = true;
+                        has_news = true;
                         state.propagate(&origin, Some(&update.from));
+                    }
+                    ReceiveOutcome::Revised => {
+                        has_news = true;
+                        state.route_revision(&origin);
                     }
                     ReceiveOutcome::Impostor { incarnation } => {
                         state.own.supersede(incarnation);
@@ -422,6 +441,18 @@ impl Membership {
                     ReceiveOutcome::Stale | ReceiveOutcome::Unconfigured => {}
                 }
             }
+            for Offer { origin, incarnation, sequence } in update.offers {
+                let stored = state.announcements.get_including_expired(&origin);
+                let known = stored.filter(|stored| !stored.lacks_partition_list()).map(Announcement::number);
+                if known == Some((incarnation, sequence)) {
+                    // The sender may still need a revision, but only over the tree.
+                    if !state.routes.pushes_to(&self.me, &update.from) {
+                        state.neighbors.dequeue(&update.from, &origin);
+                    }
+                } else if known < Some((incarnation, sequence)) && state.announcements.accepts(&origin) {
+                    resend.push(origin);
+                }
+            }
             (state.own.incarnation(), has_reconnected)
         };
         if is_incarnation_raised {
@@ -429,10 +460,18 @@ impl Membership {
         }
         // A proposal is accepted only after the announcement of its ledger.
         self.merge_tables(&update.entries, &update.proposal);
-        if has_reconnected || has_new_announcement {
+        if has_reconnected || has_news {
             self.announce_self();
         }
-        Ok(AnnounceResponse { resend, nonce: self.nonce, load: None, digest: self.lock().announcements.digest() })
+        let state = &mut *self.lock();
+        let state_digest = self.state_digest(state);
+        Ok(AnnounceResponse {
+            resend,
+            nonce: self.nonce,
+            load: None,
+            digest: state.announcements.digest(),
+            state_digest,
+        })
     }
 
     fn raise_incarnation(&self, incarnation: u64) {

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use overlay_cluster::consensus::rank_voters;
 use overlay_cluster::liveness::member_state::Evidence;
 use overlay_cluster::liveness::{Liveness, MemberState, ProbeVerdict};
 use overlay_cluster::routing::succession::UnlinkedNodes;
@@ -35,6 +36,8 @@ pub(crate) struct LivenessTable {
     /// Each member's liveness, and the time at which it entered its current state.
     members: BTreeMap<NodeId, (Liveness, Moment)>,
     unlinked: UnlinkedNodes,
+    /// The graph version for which `members` was evaluated, or `None` if time or a verdict may have changed it since.
+    pub(crate) graph_version: Option<u64>,
     started_at: Moment,
 }
 
@@ -45,6 +48,7 @@ impl LivenessTable {
             suspected_since: BTreeMap::new(),
             members: BTreeMap::new(),
             unlinked: Default::default(),
+            graph_version: None,
             started_at,
         }
     }
@@ -78,21 +82,20 @@ impl LivenessTable {
         self.suspected_since.contains_key(id)
     }
 
+    pub(crate) fn is_down_by_probes(&self, id: &NodeId) -> bool {
+        self.verdicts.get(id) == Some(&ProbeVerdict::Down)
+    }
+
     fn set_verdicts(&mut self, verdicts: BTreeMap<NodeId, ProbeVerdict>, now: Moment) {
         let suspected = verdicts.iter().filter(|(_, verdict)| **verdict != ProbeVerdict::Alive);
         let since = |id: &NodeId| self.suspected_since.get(id).copied().unwrap_or(now);
         self.suspected_since = suspected.map(|(id, _)| (id.clone(), since(id))).collect();
         self.verdicts = verdicts;
+        self.graph_version = None;
     }
 
-    pub(crate) fn update_unlinked(
-        &mut self,
-        topology: &Topology,
-        me: &NodeId,
-        announcements: &Announcements,
-        now: Moment,
-    ) {
-        self.unlinked.update(topology, me, announcements, now);
+    pub(crate) fn update_unlinked(&mut self, topology: &Topology, announcements: &Announcements, now: Moment) {
+        self.unlinked.update(topology, announcements, now);
     }
 
     /// Re-evaluates every member and logs changes of state.
@@ -148,8 +151,14 @@ impl Membership {
 
     /// Records the failure detector's latest verdicts.
     pub fn set_verdicts(&self, verdicts: BTreeMap<NodeId, ProbeVerdict>) {
-        self.lock().liveness.set_verdicts(verdicts, (self.clock)());
-        self.announce_self();
+        let now = (self.clock)();
+        let state = &mut *self.lock();
+        state.liveness.set_verdicts(verdicts, now);
+        // The next heartbeat may be seconds away.
+        for (id, _) in state.liveness.suspected_since.iter().filter(|(_, since)| **since == now) {
+            state.neighbors.notifier(id).notify_one();
+        }
+        self.announce_locked(state, now);
     }
 
     /// Returns the members that succession skips because they have lost their links. They may not be declared down yet.
@@ -174,12 +183,24 @@ impl Membership {
             // Other nodes may have started while this announcement was expired here.
             state.propagate(&reconnected_node, None);
         }
-        state.liveness.update(&self.topology(), &self.me, &state.announcements, now);
+        let topology = self.topology();
+        let graph_version = Some(state.announcements.graph_version());
+        let is_outdated = std::mem::replace(&mut state.liveness.graph_version, graph_version) != graph_version;
+        if is_outdated {
+            state.liveness.update(&topology, &self.me, &state.announcements, now);
+        }
         let expired = state.announcements.expire(now, |id| state.liveness.has_ended(id) == Some(true));
         if !expired.is_empty() {
             tracing::warn!(nodes = ?expired, "lost contact with members");
         }
         self.follow_succession(state, now);
+        if !self.is_leader() {
+            state.voter_ranking.clear();
+        } else if is_outdated || state.voter_ranking.is_empty() {
+            // A member whose probes arrive, but to which no links lead, cannot vote either.
+            let is_down = |id: &NodeId| *id != self.me && state.announcements.get(id).is_none();
+            state.voter_ranking = rank_voters(&topology.succession, &self.hosts(state), is_down);
+        }
     }
 }
 

@@ -2,19 +2,29 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
-use overlay_cluster::routing::Placement;
 use overlay_cluster::routing::announcements::{Announcement, LeaderStrategies, Load, NodeState, SyncReport};
 use overlay_cluster::routing::inventory::{KnownPartition, UNLISTED, partition_list_digest};
+use overlay_cluster::routing::{LinkCost, Placement};
 use overlay_core::api::problem::ProblemKind;
+use overlay_core::lengths::to_u32;
 use overlay_core::moment::Moment;
 use overlay_core::stats::PartitionStats;
 use overlay_core::{NodeId, PartitionId};
 
+use super::routes::Urgency;
 use super::{Membership, MembershipState, ProcessProperties};
 
 /// Enough for a single node to begin a ballot and commit two changes. Further steps wait for the next tick.
 const ANNOUNCEMENT_ROUNDS_MAX: usize = 8;
+/// The least time from a change of this node's links until it announces a further link, or other costs.
+const NEW_LINK_INTERVAL_MIN: Duration = Duration::from_secs(1);
+const COST_INTERVAL_MIN: Duration = Duration::from_secs(8);
+/// How long a new link is measured before its cost is announced, for each member, and the limit of that. Nodes are busy while
+/// many links come up, and announcing their slow responses would keep them busy.
+const WARM_UP_PER_MEMBER: Duration = Duration::from_millis(600);
+const WARM_UP_MAX: Duration = Duration::from_secs(60);
 
 /// The fields of this node's announcement that describe the node itself. Other components supply the remaining fields.
 pub(crate) struct LocalState {
@@ -22,6 +32,7 @@ pub(crate) struct LocalState {
     draft: Announcement,
     /// The partitions whose source files this node has.
     source_partitions: Arc<Vec<KnownPartition>>,
+    links_changed_at: Option<Moment>,
 }
 
 impl LocalState {
@@ -62,7 +73,7 @@ impl LocalState {
             placement: None,
             sync: SyncReport::default(),
         };
-        LocalState { draft, source_partitions: Arc::new(source_partitions.unwrap_or_default()) }
+        LocalState { draft, source_partitions: Arc::new(source_partitions.unwrap_or_default()), links_changed_at: None }
     }
 
     pub(crate) fn incarnation(&self) -> u64 {
@@ -171,7 +182,11 @@ impl Membership {
                 break;
             }
         }
-        self.notify_changed(state);
+        state.inventories.save_lists();
+        self.update_routes(state, &self.topology());
+        let state_digest = self.state_digest(state);
+        state.neighbors.notify_due(&self.me, &state.routes, state_digest, Urgency::Now, now);
+        self.changed.notify();
     }
 
     /// Returns whether there was anything new to announce.
@@ -188,11 +203,11 @@ impl Membership {
         let pinned_partitions = self.pinned_partitions(state, now);
         let incarnation = state.own.incarnation();
         let is_own = |placement: &&Arc<Placement>| placement.leader == self.me && placement.incarnation == incarnation;
-        let links = state.neighbors.live_links(&self.me, &state.announcements, now);
+        let (links, link_costs) = self.links_to_announce(state, now);
         let problems = self.state_dir.disk().problems();
-        let own_announcement = Announcement {
+        let mut own_announcement = Announcement {
             socket_links: links.iter().filter(|id| state.neighbors.is_over_unix_socket(id)).cloned().collect(),
-            link_costs: state.neighbors.costs(&links, self.config.is_on_loopback()),
+            link_costs,
             links,
             is_disk_full: self.state_dir.disk().is_full(),
             refuses_readings: problems.has(ProblemKind::Storage) || problems.has(ProblemKind::Write),
@@ -203,13 +218,45 @@ impl Membership {
             sync: self.sync_report(state),
             ..state.own.announcement()
         };
-        let is_new = state.announcements.get(&self.me) != Some(&own_announcement);
-        if is_new {
-            state.announcements.announce(Announcement { sequence: state.own.next_sequence(), ..own_announcement }, now);
+        let previous = state.announcements.get(&self.me);
+        if previous == Some(&own_announcement) {
+            return false;
+        }
+        let floods_report = self.is_leader() || state.takes_part(&self.me);
+        if previous.is_some_and(|previous| is_revision(previous, &own_announcement, floods_report)) {
+            own_announcement.sync.revision += 1;
+            state.announcements.announce(own_announcement, now);
+            state.route_revision(&self.me);
+        } else {
+            own_announcement.sequence = state.own.next_sequence();
+            own_announcement.sync.revision = 0;
+            state.announcements.announce(own_announcement, now);
             state.propagate(&self.me, None);
             self.update_liveness(state, now);
         }
-        is_new
+        true
+    }
+
+    /// Returns this node's links and their costs. A dense cluster hears of a lost link at once, but of other changes only
+    /// after an interval, like OSPF's MinLSInterval (RFC 2328, 12.4).
+    fn links_to_announce(&self, state: &mut MembershipState, now: Moment) -> (Vec<NodeId>, BTreeMap<NodeId, LinkCost>) {
+        let links = state.neighbors.live_links(&self.me, &state.announcements, now);
+        let member_count = if state.routes.is_dense() { state.announcements.members().len() } else { 0 };
+        let warm_up = WARM_UP_MAX.min(WARM_UP_PER_MEMBER * to_u32(member_count));
+        let costs = state.neighbors.costs(&links, self.config.is_on_loopback(), now.before(warm_up));
+        let Some(own) = state.announcements.get(&self.me).filter(|_| state.routes.is_dense()) else {
+            return (links, costs);
+        };
+        let interval = if own.links == links { COST_INTERVAL_MIN } else { NEW_LINK_INTERVAL_MIN };
+        let has_lost_link = own.links.iter().any(|link| !links.contains(link));
+        let is_too_soon = state.own.links_changed_at.is_some_and(|changed_at| now < changed_at + interval);
+        if is_too_soon && !has_lost_link && !own.links.is_empty() {
+            return (own.links.clone(), own.link_costs.clone());
+        }
+        if (&own.links, &own.link_costs) != (&links, &costs) {
+            state.own.links_changed_at = Some(now);
+        }
+        (links, costs)
     }
 
     /// Announces that this node serves the listed partitions. `list_served` is called under the lock, so that an older
@@ -273,5 +320,19 @@ impl Membership {
     pub fn set_draining(&self) {
         self.lock().own.set_node_state(NodeState::Draining);
         self.announce_self();
+        self.lock().inventories.save();
     }
+}
+
+/// Returns whether `next` differs from `previous` only in what need not be flooded: a routed poll or, unless
+/// `floods_report`, the whole report.
+fn is_revision(previous: &Announcement, next: &Announcement, floods_report: bool) -> bool {
+    let mut revised = previous.clone();
+    if !floods_report {
+        revised.sync = next.sync.clone();
+        revised.shared_digest = next.shared_digest;
+    } else if !next.sync.poll.is_flooded {
+        revised.sync.poll = next.sync.poll;
+    }
+    revised == *next
 }

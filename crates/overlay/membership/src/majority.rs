@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use overlay_cluster::consensus::{Change, View, Vote, WriteMode};
+use overlay_cluster::consensus::{Change, Ledger, View, Vote, WriteMode};
 use overlay_cluster::routing::Announcement;
 use overlay_cluster::tables::{Proposal, Stamp};
 use overlay_core::NodeId;
@@ -20,11 +20,13 @@ use super::{AGREEMENT_TIMEOUT, Membership, MembershipState};
 
 /// How long a change waits for a missing majority, so that it survives a link that is being reopened.
 const MAJORITY_TIMEOUT: Duration = Duration::from_secs(3);
+/// The longest time after a commit for which its acknowledgement waits for a voter that the majority does not need.
+const LINGER_MAX: Duration = Duration::from_millis(100);
 
 impl MembershipState {
     /// Returns the announcements of the reachable members, including this node's.
     pub(crate) fn reachable(&self) -> impl Iterator<Item = &Announcement> {
-        self.announcements.iter().filter(|peer| self.announcements.is_reachable(&peer.origin))
+        self.announcements.iter_reachable()
     }
 
     pub(crate) fn has_same_commits(&self, peer: &Announcement) -> bool {
@@ -36,20 +38,34 @@ impl MembershipState {
         View {
             members: self.announcements.members().collect(),
             leaving: leaving_members(self.members.nodes()).collect(),
+            ranking: &self.voter_ranking,
             votes: self.reachable().filter(|peer| includes(peer)).map(|peer| (&peer.origin, &peer.sync.vote)).collect(),
         }
     }
 
     /// Returns the votes that a decision may rest on.
     pub(crate) fn deciding_view(&self) -> View<'_> {
-        self.view(|peer| self.has_same_commits(peer))
+        let digest = self.shared_digest();
+        self.view(|peer| peer.shared_digest == digest)
+    }
+
+    /// Returns the ledgers of the reachable members that have the same commits.
+    fn comparable_ledgers(&self) -> impl Iterator<Item = &Ledger> {
+        let digest = self.shared_digest();
+        self.reachable().filter(move |peer| peer.shared_digest == digest).map(|peer| &peer.sync.vote.ledger)
+    }
+
+    pub(crate) fn write_mode(&self) -> WriteMode {
+        self.consensus.mode(&self.view(|_| false))
     }
 
     /// Returns the proposal that this node would accept if it had its content.
     pub(crate) fn wanted_proposal(&self) -> Option<&Stamp> {
         let own = self.consensus.ledger();
-        let ledgers = self.reachable().filter(|peer| self.has_same_commits(peer)).map(|peer| &peer.sync.vote.ledger);
-        ledgers.max_by_key(|ledger| ledger.progress()).filter(|latest| latest.progress() > own.progress())?.proposal()
+        self.comparable_ledgers()
+            .max_by_key(|ledger| ledger.progress())
+            .filter(|latest| latest.progress() > own.progress())?
+            .proposal()
     }
 
     /// Copies later positions and proposals from the other members. `received` is the content of a proposal.
@@ -57,8 +73,8 @@ impl MembershipState {
         let held = self.tables.catalog().proposal().cloned();
         let available = received.as_ref().or(held.as_ref()).map(Proposal::stamp);
         let mut consensus = self.consensus.clone();
-        for peer in self.reachable().filter(|peer| self.has_same_commits(peer)) {
-            consensus.learn(&peer.sync.vote.ledger, available);
+        for ledger in self.comparable_ledgers() {
+            consensus.learn(ledger, available);
         }
         if consensus.ledger().position != self.consensus.ledger().position {
             self.sync.record_foreign_commit(now);
@@ -87,8 +103,7 @@ impl Membership {
         state.learn_votes(None, now);
         let mut consensus = state.consensus.clone();
         if self.is_leader() {
-            let followers = state.reachable().filter(|peer| peer.origin != self.me && state.sync.is_followed_by(peer));
-            consensus.lead(&Vec::from_iter(followers.map(|peer| &peer.sync.vote)));
+            consensus.lead(&state.view(|peer| peer.origin != self.me && state.sync.is_followed_by(peer)));
         } else {
             match state.announcements.get(&self.leader().id).filter(|leader| state.has_same_commits(leader)) {
                 Some(leader) => consensus.follow(&leader.sync.vote),
@@ -99,10 +114,13 @@ impl Membership {
     }
 
     /// Takes the Leader's next step, and applies the change that it commits.
-    pub(crate) fn advance_ledger(&self, state: &mut MembershipState) {
+    pub(crate) fn advance_ledger(&self, state: &mut MembershipState, now: Moment) {
         let mut consensus = state.consensus.clone();
         match consensus.advance(&state.deciding_view()) {
-            Some(Change::Catalog(_)) => state.tables.commit(),
+            Some(Change::Catalog(_)) => {
+                state.tables.commit();
+                state.sync.committed_at = now;
+            }
             Some(Change::Voters(voters)) if voters != state.consensus.ledger().position.voters => {
                 tracing::info!(voters = join_ids(&voters, " "), "the voting members changed");
             }
@@ -111,8 +129,7 @@ impl Membership {
         state.consensus = consensus;
     }
 
-    /// Waits until this Leader has every acknowledged change, a quorum has stored its state, and the reachable members
-    /// agree with it.
+    /// Waits until this Leader has every acknowledged change, and a quorum has stored its state.
     ///
     /// # Errors
     /// `NOT_THE_LEADER`, the errors of [`Membership::check_majority`], or `NOT_SYNCHRONIZED` after [`AGREEMENT_TIMEOUT`].
@@ -133,7 +150,7 @@ impl Membership {
                 let message = format!("{} is not the Leader; {} is", self.me, self.leader().id);
                 return Some(Err(Failure::new(Reason::NotTheLeader, message).with_node(&self.me)));
             }
-            if !state.sync.is_synchronized(now) || !self.disagreeing_members(state, now).is_empty() {
+            if !state.sync.is_synchronized(now) || self.waits_for_members(state, now) {
                 return None;
             }
             if state.consensus.can_propose(&state.deciding_view()) {
@@ -150,9 +167,45 @@ impl Membership {
     /// `OUTCOME_UNKNOWN`.
     pub async fn wait_until_durable(&self) -> Result<usize, Failure> {
         self.wait_until_settled().await.map_err(|failure| self.unknown_outcome(&failure.message))?;
-        let stored = self.lock().deciding_view().votes.values().filter(|vote| vote.is_stored).count();
         self.wait_for_earlier_leases().await;
-        Ok(stored)
+        self.wait_for_near_voters().await;
+        Ok(self.lock().deciding_view().votes.values().filter(|vote| vote.is_stored).count())
+    }
+
+    /// Gives the near voters that kept up with the previous commit [`LINGER_MAX`] to store the last one. They need about as
+    /// long as the majority, so a healthy small cluster has each change on all its disks at almost no cost.
+    async fn wait_for_near_voters(&self) {
+        let remaining = (self.lock().sync.committed_at + LINGER_MAX).since((self.clock)());
+        let have_stored = |state: &mut MembershipState, _| {
+            let index = state.consensus.ledger().position.index;
+            let is_one_behind = |peer: &Announcement| peer.sync.vote.ledger.position.index + 1 == index;
+            let mut behind = state.reachable().filter(|peer| is_one_behind(peer)).map(|peer| &peer.origin);
+            behind.all(|id| !state.takes_part(id) || !state.routes.is_near(id)).then_some(())
+        };
+        let _ = self.wait_for(remaining, have_stored).await;
+    }
+
+    /// Like [`Membership::wait_until_durable`], but also waits until every reachable member has the changes. Members check
+    /// tokens and serve public pages from their own state.
+    ///
+    /// # Errors
+    /// `OUTCOME_UNKNOWN`.
+    pub async fn wait_until_everywhere(&self) -> Result<(), Failure> {
+        let position = self.lock().consensus.ledger().position.clone();
+        self.wait_until_durable().await?;
+        // Later changes continue meanwhile, and a slow member may never have the latest.
+        let have_changes = |state: &mut MembershipState, now| {
+            let lacks_changes =
+                |peer: &Announcement| !state.has_same_commits(peer) && peer.sync.vote.ledger.position <= position;
+            // A follower does not hear from every member.
+            let is_leader = self.is_leader();
+            (!is_leader || self.awaited_members(state, now, lacks_changes).is_empty()).then_some(is_leader)
+        };
+        match self.wait_for(AGREEMENT_TIMEOUT, have_changes).await {
+            Ok(true) => Ok(()),
+            Ok(false) => Err(self.unknown_outcome("another node has become the Leader")),
+            Err(failure) => Err(self.unknown_outcome(&failure.message)),
+        }
     }
 
     /// Returns the failure for a change that was started and is not confirmed.
@@ -184,10 +237,13 @@ impl Membership {
 
     /// Describes the members that `view` lacks, and those in it that cannot vote.
     pub(crate) fn no_majority(&self, state: &MembershipState, view: &View) -> Failure {
-        let members = &state.consensus.voters(view) | &view.members;
-        let absent = Vec::from_iter(members.iter().copied().filter(|id| !view.votes.contains_key(id)));
-        let recovering = view.votes.iter().filter(|(_, vote)| !vote.ledger.can_vote()).map(|(id, _)| *id).collect();
-        let mut message = format!("{} reaches {} of {}", self.me, view.votes.len(), plural(members.len(), "member"));
+        let mut members = &state.consensus.voters(view) | &view.members;
+        members.retain(|id| state.takes_part(id));
+        let (present, absent): (Vec<&NodeId>, Vec<&NodeId>) =
+            members.iter().partition(|id| view.votes.contains_key(**id));
+        let recovering = present.iter().copied().filter(|id| !view.votes[id].ledger.can_vote()).collect();
+        let noun = if members.len() < view.members.len() { "voter" } else { "member" };
+        let mut message = format!("{} reaches {} of {}", self.me, present.len(), plural(members.len(), noun));
         for (ids, condition) in [(absent, "unreachable"), (recovering, "new or recovering lost state")] {
             if !ids.is_empty() {
                 let verb = agree(ids.len(), "is", "are");
@@ -209,14 +265,13 @@ impl Membership {
 
     /// Returns the write mode in force.
     pub fn write_mode(&self) -> WriteMode {
-        let state = self.lock();
-        state.consensus.mode(&state.view(|_| false))
+        self.lock().write_mode()
     }
 
-    /// Returns whether a node takes part in deciding the next change.
-    pub fn is_voter(&self, id: &NodeId) -> bool {
+    /// Returns the nodes that decide the next change.
+    pub fn voters(&self) -> BTreeSet<NodeId> {
         let state = self.lock();
-        state.consensus.voters(&state.view(|_| false)).contains(id)
+        state.consensus.voters(&state.view(|_| false)).into_iter().cloned().collect()
     }
 
     /// Lets the members that this Leader reaches continue without a majority. Only reports the consequences unless

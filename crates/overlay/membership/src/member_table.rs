@@ -1,7 +1,7 @@
 //! This node's replica of the table of joined members. It is stored on disk, changed by Leaders and reconciled with
 //! neighbours. Announcements, placement and links treat joined members like configured ones.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use overlay_cluster::routing::{Announcements, JoinState, JoinedNode, JoinedNodes, Placement, Topology};
@@ -17,7 +17,7 @@ use super::{Membership, MembershipState};
 ///
 /// Invariant: `digest` is the digest of `nodes`, and `handed_over` is empty until this process learns of its removal.
 pub(crate) struct MemberTable {
-    nodes: JoinedNodes,
+    nodes: Arc<JoinedNodes>,
     digest: u64,
     /// The partitions that other members held when this node learned of its removal.
     pub(crate) handed_over: BTreeSet<PartitionId>,
@@ -29,10 +29,15 @@ impl MemberTable {
     pub(crate) fn open(state_dir: &StateDir, config: &Config) -> Result<MemberTable, StateError> {
         let mut nodes: JoinedNodes = state_dir.load_value(JOINED_FILE)?.unwrap_or_default();
         nodes.merge_all(&config.members);
-        Ok(MemberTable { digest: nodes.digest(), nodes, handed_over: BTreeSet::new(), has_unsaved_changes: false })
+        Ok(MemberTable {
+            digest: nodes.digest(),
+            nodes: Arc::new(nodes),
+            handed_over: BTreeSet::new(),
+            has_unsaved_changes: false,
+        })
     }
 
-    pub(crate) fn nodes(&self) -> &JoinedNodes {
+    pub(crate) fn nodes(&self) -> &Arc<JoinedNodes> {
         &self.nodes
     }
 
@@ -45,7 +50,7 @@ impl MemberTable {
     }
 
     pub(crate) fn save(&mut self, state_dir: &StateDir) {
-        let result = state_dir.store_value(JOINED_FILE, &self.nodes);
+        let result = state_dir.store_value(JOINED_FILE, &*self.nodes);
         if let Err(error) = &result
             && !self.has_unsaved_changes
         {
@@ -72,14 +77,14 @@ impl MemberTable {
             tracing::info!(%id, "a node left the cluster");
         }
         self.digest = next.digest();
-        self.nodes = next;
+        self.nodes = Arc::new(next);
     }
 }
 
 impl Membership {
     /// Returns the member table, including members that have left.
-    pub fn joined_nodes(&self) -> JoinedNodes {
-        self.lock().members.nodes().clone()
+    pub fn joined_nodes(&self) -> Arc<JoinedNodes> {
+        Arc::clone(self.lock().members.nodes())
     }
 
     /// Returns whether any node has ever joined.
@@ -140,7 +145,7 @@ impl Membership {
     pub fn update_member(&self, id: NodeId, node: JoinedNode) -> Result<(), Failure> {
         {
             let mut state = self.lock();
-            let mut next = state.members.nodes().clone();
+            let mut next = JoinedNodes::clone(state.members.nodes());
             next.update(id, self.unix_ms(), node);
             let result = self.state_dir.store_value(JOINED_FILE, &next);
             result.map_err(|error| Failure::new(Reason::Storage, error.to_string()).with_node(&self.me))?;
@@ -159,7 +164,7 @@ impl Membership {
     pub fn confirm_removal(&self, id: &NodeId, version: u64) -> Result<(), Failure> {
         {
             let mut state = self.lock();
-            let mut next = state.members.nodes().clone();
+            let mut next = JoinedNodes::clone(state.members.nodes());
             let Some(entry) = next.get(id).filter(|entry| *id == self.me && entry.may_be_removed_at(version)) else {
                 let message = format!("the handover of {id} was interrupted; it remains a member");
                 return Err(Failure::new(Reason::NotSynchronized, message).with_node(&self.me));
@@ -175,16 +180,29 @@ impl Membership {
 
     /// Merges a neighbour's member table into this node's.
     pub fn merge_member_table(&self, neighbor_table: JoinedNodes) {
-        {
-            let mut state = self.lock();
-            let mut next = state.members.nodes().clone();
-            if !next.merge_all(&neighbor_table) {
-                return;
-            }
-            self.set_member_table(&mut state, next);
-            state.members.save(&self.state_dir);
+        let state = &mut *self.lock();
+        if self.merge_members(state, &neighbor_table) {
+            self.announce_locked(state, (self.clock)());
         }
-        self.announce_self();
+    }
+
+    /// Merges entries into the member table, and returns whether it has changed.
+    pub(crate) fn merge_members(&self, state: &mut MembershipState, entries: &JoinedNodes) -> bool {
+        if entries.iter().all(|(id, node)| state.members.nodes().get(id) >= Some(node)) {
+            return false;
+        }
+        let mut next = JoinedNodes::clone(state.members.nodes());
+        next.merge_all(entries);
+        self.set_member_table(state, next);
+        state.members.save(&self.state_dir);
+        true
+    }
+
+    /// Returns the host of each member.
+    pub(crate) fn hosts(&self, state: &MembershipState) -> BTreeMap<NodeId, String> {
+        let configured = self.config.processes.values().map(|process| (&process.id, &process.host));
+        let joined = state.members.nodes().members().map(|(id, node)| (id, &node.host));
+        configured.chain(joined).map(|(id, host)| (id.clone(), host.clone())).collect()
     }
 
     fn set_member_table(&self, state: &mut MembershipState, next: JoinedNodes) {
@@ -206,8 +224,11 @@ impl Membership {
 pub(crate) fn build_topology(config: &Config, joined: &JoinedNodes, me: &NodeId, version: u64) -> Topology {
     let configured = config.topology();
     let mut topology = joined.extend_topology(&configured, version);
+    if topology.members.contains_key(me) {
+        return topology;
+    }
     topology.members.extend(configured.members.into_iter().filter(|(id, _)| id == me));
-    topology
+    Topology::new(version, topology.members, topology.links, &topology.succession)
 }
 
 /// Returns the partitions that are held by all the members they are placed on, none of which is leaving or removed.

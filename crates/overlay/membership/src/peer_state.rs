@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use overlay_cluster::routing::Graph;
 use overlay_cluster::routing::adoption::LeaderContact;
 use overlay_cluster::routing::announcements::{Announcements, NodeState};
 use overlay_cluster::routing::path::shortest;
@@ -10,6 +9,7 @@ use overlay_config::join_host_port;
 use overlay_core::NodeId;
 
 use super::Membership;
+use crate::routes::ContactPaths;
 
 impl Membership {
     /// Returns this node's state and a description of anything it is waiting for.
@@ -33,21 +33,25 @@ impl Membership {
         let leader = self.leader().id;
         let topology = self.topology();
         // A node that leads only because its predecessors are unreachable may itself be the one that is cut off.
-        let is_acting_leader = leader == self.me && topology.succession().first() != Some(&&self.me);
-        let state = self.lock();
-        let live_configured_links: Graph =
-            state.announcements.graph().links().filter(|link| topology.links.contains(link)).collect();
+        let is_acting_leader = leader == self.me && topology.succession.first() != Some(&self.me);
+        let state = &mut *self.lock();
+        let paths = state.routes.contact.get_or_insert_with(|| {
+            let graph = state.announcements.graph();
+            let without_me = graph.reachable_over(&leader, &|_, next| *next != self.me);
+            let configured = graph.reachable_over(&self.me, &|node, next| topology.are_neighbors(node, next));
+            ContactPaths {
+                next_hops: graph.neighbors(&self.me).filter(|next| without_me.contains(next)).cloned().collect(),
+                has_configured_path: configured.len() > 1 && configured.contains(&leader),
+            }
+        });
         let now = (self.clock)();
         LeaderContact {
             is_isolated: state.neighbors.live_links(&self.me, &state.announcements, now).is_empty(),
             last_contact_at: match leader == self.me {
                 true => Some(now).filter(|_| !is_acting_leader),
-                false => state.neighbors.last_response_towards(&self.me, &leader, &state.announcements),
+                false => state.neighbors.last_response_from(&paths.next_hops, now),
             },
-            has_configured_path: match leader == self.me {
-                true => live_configured_links.neighbors(&self.me).next().is_some(),
-                false => live_configured_links.reachable(&self.me).contains(&leader),
-            },
+            has_configured_path: paths.has_configured_path,
         }
     }
 
@@ -58,14 +62,12 @@ impl Membership {
     /// succession is always accepted, because it leads and must reach the others.
     pub fn can_route_to_leader(&self, peer: &NodeId) -> bool {
         let topology = self.topology();
-        if topology.succession().first() == Some(&peer) {
+        if topology.succession.first() == Some(peer) {
             return true;
         }
-        let reachable_without_peer =
-            self.lock().announcements.graph().subgraph(&|node| node != peer).reachable(&self.me);
-        let is_reachable =
-            |node: &&NodeId| *node == peer || **node == self.me || reachable_without_peer.contains(*node);
-        topology.succession().into_iter().find(is_reachable) != Some(peer)
+        let graph = self.lock().announcements.graph();
+        let reachable_without_peer = graph.reachable_over(&self.me, &|_, next| next != peer);
+        topology.succession.iter().find(|node| *node == peer || reachable_without_peer.contains(node)) != Some(peer)
     }
 
     /// Returns the member that is dialled at `address`, or has announced it. Members in separate private networks can

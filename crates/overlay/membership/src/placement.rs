@@ -102,9 +102,9 @@ impl Placer {
         now: Moment,
     ) {
         self.absent_since.retain(|member, _| announcements.get(member).is_none());
-        for member in topology.data_members().into_keys().filter(|member| announcements.get(member).is_none()) {
+        for member in announcements.absent().filter(|member| topology.holds_data(member)) {
             // Just after the start, live members may not have announced themselves yet.
-            self.absent_since.entry(member).or_insert(now.max(liveness.grace_end()));
+            self.absent_since.entry(member.clone()).or_insert(now.max(liveness.grace_end()));
         }
         let repair_delay = |member: &NodeId| {
             repair_after + if liveness.has_ended(member) == Some(false) { UNREACHABLE_GRACE } else { Duration::ZERO }
@@ -288,14 +288,10 @@ impl Membership {
         let placement = place(&PlacementInput {
             leader: self.me.clone(),
             incarnation,
-            root: topology.succession().first().map_or_else(|| self.me.clone(), |first| (*first).clone()),
+            root: topology.succession.first().unwrap_or(&self.me).clone(),
             members: topology.data_members(),
             lost_members,
-            hosts: {
-                let configured = self.config.processes.values().map(|process| (&process.id, &process.host));
-                let joined = state.members.nodes().members().map(|(id, node)| (id, &node.host));
-                configured.chain(joined).map(|(id, host)| (id.clone(), host.clone())).collect()
-            },
+            hosts: self.hosts(state),
             partitions,
             graph: topology.links.clone(),
             replicas: self.config.effective_replicas(state.members.nodes()),

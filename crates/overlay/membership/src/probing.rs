@@ -158,7 +158,10 @@ impl Prober {
                 }
             }
             self.send(&mut detector, &targets, &cluster_fingerprint).await;
-            send_if_changed(&verdicts, detector.verdicts().map(|(id, verdict)| (id.clone(), verdict)).collect());
+            let is_known = |(id, verdict)| verdicts.borrow().get(id) == Some(&verdict);
+            if detector.verdicts().count() != verdicts.borrow().len() || !detector.verdicts().all(is_known) {
+                verdicts.send_replace(detector.verdicts().map(|(id, verdict)| (id.clone(), verdict)).collect());
+            }
         }
         detector.leave(self.node.now());
         self.send(&mut detector, &targets, &cluster_fingerprint).await;
@@ -189,6 +192,9 @@ async fn bridge_to_membership(
     mut verdicts: watch::Receiver<Verdicts>,
 ) -> Infallible {
     let mut changes = membership.changes();
+    // The graph version of the targets, unless some could not be resolved.
+    let mut resolved_version = None;
+    let mut resolved_at = Moment::START;
     loop {
         let resolve_target = async |(id, target): (NodeId, ProbeTarget)| {
             let cached = targets.borrow().get(&id).cloned();
@@ -199,8 +205,17 @@ async fn bridge_to_membership(
             };
             Some((id, (target, address)))
         };
-        let resolved = join_all(membership.probe_targets().into_iter().map(resolve_target)).await;
-        send_if_changed(&targets, resolved.into_iter().flatten().collect());
+        let (version, count) = membership.with_announcements(|all| (all.graph_version(), all.known_count()));
+        let now = (membership.clock)();
+        // A large graph changes too often to follow each version. The next tick catches up.
+        if resolved_version != Some(version) && (now >= resolved_at + RECONNECT_INTERVAL / 2 || !membership.is_dense())
+        {
+            resolved_at = now;
+            let resolved = join_all(membership.probe_targets().into_iter().map(resolve_target)).await;
+            let resolved: ProbeTargets = resolved.into_iter().flatten().collect();
+            resolved_version = (resolved.len() == count).then_some(version);
+            send_if_changed(&targets, resolved);
+        }
         tokio::select! {
             biased;
             Ok(()) = verdicts.changed() => {

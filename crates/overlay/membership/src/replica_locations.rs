@@ -89,7 +89,7 @@ impl PlacementHandle<'_> {
     pub fn may_reconnect(&self, id: &PartitionId, failed_node: Option<&NodeId>) -> bool {
         let topology = self.membership.topology();
         let state = self.membership.lock();
-        let reachable = state.announcements.graph().reachable(&self.membership.me);
+        let reachable = state.announcements.reachable();
         let is_reachable =
             |node: &NodeId| Some(node) != failed_node && (*node == self.membership.me || reachable.contains(node));
         let is_cut_off =
@@ -101,7 +101,8 @@ impl PlacementHandle<'_> {
                 .any(|peer| peer.loaded_partitions.binary_search(id).is_ok() && is_cut_off(&peer.origin))
     }
 
-    /// Chooses the nodes for the copies of a new log: this one, and its successors with those on other hosts first.
+    /// Chooses the nodes for the copies of a new log: this one, and its successors. Those on other hosts come first,
+    /// and among them the near ones, because each write waits for every copy.
     ///
     /// There are two even if partitions have one replica, and three from five members on, where a majority survives two
     /// failures. In the write mode `available` every member has one, so that any split closes the log, and each side
@@ -111,11 +112,13 @@ impl PlacementHandle<'_> {
         let joined = membership.joined_nodes();
         let host = |node: &NodeId| {
             let configured = membership.config.process(node).map(|process| &process.host);
-            configured.or_else(|| joined.members().find(|(id, _)| *id == node).map(|(_, member)| &member.host))
+            configured.or_else(|| joined.member(node).map(|member| &member.host))
         };
         let mut nodes = self.log_candidates();
         nodes.retain(|node| *node != membership.me);
-        nodes.sort_by_key(|node| host(node) == host(&membership.me));
+        let state = membership.lock();
+        nodes.sort_by_cached_key(|node| (host(node) == host(&membership.me), !state.routes.is_near(node)));
+        drop(state);
         nodes.insert(0, membership.me.clone());
         if let Replicas::Count(count) = membership.config.effective_replicas(&joined)
             && membership.write_mode() == WriteMode::Majority
@@ -144,7 +147,7 @@ impl PlacementHandle<'_> {
                 && state.announcements.is_reachable(node)
                 && !leaving.contains(node)
         };
-        topology.succession().into_iter().filter(is_usable).cloned().collect()
+        topology.succession.iter().filter(is_usable).cloned().collect()
     }
 
     /// Returns the teams that have no live node which stores data, or fewer than `replicas_min`, with their dates.

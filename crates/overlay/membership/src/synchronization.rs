@@ -6,12 +6,13 @@
 //! committing changes of its own.
 //!
 //! A new term begins when the process starts, takes over as Leader, or resumes after a pause. The node is
-//! *synchronised* from the first agreement in a term. Agreement keeps the reachable members up to date, however few
-//! they are; [`super::majority`] decides whether they are enough for a change. A follower also ends its term when it
+//! *synchronised* from the first agreement in a term; a follower needs only that of the Leader and most voters. From then
+//! on, [`super::majority`] decides each change, and only the write mode `available` still waits for agreement. A follower also ends its term when it
 //! abandons a write; see [`super::fence`].
 
 use std::time::Duration;
 
+use overlay_cluster::consensus::WriteMode;
 use overlay_cluster::routing::announcements::SyncReport;
 use overlay_cluster::routing::{Announcement, NodeState};
 use overlay_core::NodeId;
@@ -21,6 +22,7 @@ use overlay_core::moment::Moment;
 use overlay_runtime::environment::WallClock;
 use tokio::time::Instant;
 
+use super::routes::Urgency;
 use super::{Membership, MembershipState, STARTUP_GRACE};
 
 /// The shortest gap between two ticks that counts as a pause; ticks are normally 1 s apart. It must be less than the
@@ -44,6 +46,8 @@ pub(crate) struct Synchronization {
     pauses: u64,
     /// When this node last learned of a change that another one has committed.
     foreign_commit_at: Option<Moment>,
+    /// When this node last committed a change of the catalog.
+    pub(crate) committed_at: Moment,
     /// When the process started or last resumed.
     awake_since: Moment,
     /// The last tick, also in Unix time: the monotonic clock stops while a machine is suspended.
@@ -59,6 +63,7 @@ impl Synchronization {
             was_synchronized: false,
             pauses: 0,
             foreign_commit_at: None,
+            committed_at: Moment::START,
             awake_since: now,
             last_tick: (now, wall_clock()),
             wall_clock,
@@ -131,10 +136,15 @@ impl Membership {
         let now = (self.clock)();
         {
             let mut state = self.lock();
+            let state_digest = self.state_digest(&state);
+            state.neighbors.notify_due(&self.me, &state.routes, state_digest, Urgency::NextTick, now);
+            state.liveness.graph_version = None;
             if state.sync.tick(now) {
+                state.neighbors.notify_all();
                 state.consensus.resign();
                 state.lease.revoke();
             }
+            state.inventories.save();
             state.tables.allow_retry();
             if state.members.has_unsaved_changes() {
                 state.members.save(&self.state_dir);
@@ -162,7 +172,8 @@ impl Membership {
     /// Waits briefly until the live members other than `except` have this node's member table.
     pub async fn wait_until_propagated(&self, except: &NodeId) {
         let has_arrived = |state: &mut MembershipState, _| {
-            state.announcements.iter().all(|peer| peer.origin == *except || state.has_same_commits(peer)).then_some(())
+            let mut informed = state.announcements.iter().filter(|peer| self.is_informed_about(state, &peer.origin));
+            informed.all(|peer| peer.origin == *except || state.has_same_commits(peer)).then_some(())
         };
         // The remaining members receive it later.
         let _ = self.wait_for(PROPAGATION_TIMEOUT, has_arrived).await;
@@ -198,14 +209,34 @@ impl Membership {
     /// Marks this node as synchronised if the members agree. A Leader then takes its next step towards a commit.
     pub(crate) fn act_on_agreement(&self, state: &mut MembershipState, now: Moment) {
         let has_work = self.is_leader() || !state.sync.is_synchronized;
-        if !has_work || state.sync.was_paused(now) || !self.disagreeing_members(state, now).is_empty() {
+        if !has_work || state.sync.was_paused(now) || self.waits_for_members(state, now) {
             return;
         }
         if self.is_leader() {
-            self.advance_ledger(state);
+            self.advance_ledger(state, now);
         }
         state.sync.is_synchronized = true;
         state.sync.was_synchronized = true;
+    }
+
+    /// Returns whether this node needs the agreement of members that it does not have.
+    pub(crate) fn waits_for_members(&self, state: &MembershipState, now: Moment) -> bool {
+        let is_majority_mode = state.write_mode() == WriteMode::Majority;
+        if state.sync.is_synchronized && is_majority_mode {
+            return false;
+        }
+        let disagreeing = self.disagreeing_members(state, now);
+        if self.is_leader() || !is_majority_mode {
+            return !disagreeing.is_empty();
+        }
+        // After a pause, links and announcements may look current although the others have continued without this node.
+        let awake_since = state.sync.awake_since;
+        if state.sync.pauses > 0 && state.neighbors.matched_at < Some(awake_since) && now < awake_since + STARTUP_GRACE
+        {
+            return true;
+        }
+        let has_majority = state.consensus.is_majority(&state.deciding_view(), |_| true);
+        if has_majority { disagreeing.contains(&self.leader().id) } else { !disagreeing.is_empty() }
     }
 
     /// Returns what this node announces about its synchronisation.
@@ -215,6 +246,7 @@ impl Membership {
             false => state.announcements.get(&self.leader().id).map(|leader| leader.sync.term),
         };
         SyncReport {
+            revision: state.announcements.get(&self.me).map_or(0, |own| own.sync.revision),
             term: state.sync.term,
             leader_term: leader_term.unwrap_or_default(),
             lists_digest: self.lists_digest(state),
@@ -226,30 +258,42 @@ impl Membership {
     }
 
     pub(crate) fn lists_digest(&self, state: &MembershipState) -> u64 {
-        state.inventories.stored().lists_digest(self.topology().members.keys())
+        state.inventories.lists_digest(&self.topology())
     }
 
     /// Returns the members that must agree and do not.
     pub(crate) fn disagreeing_members(&self, state: &MembershipState, now: Moment) -> Vec<NodeId> {
-        let announcements = &state.announcements;
         let sync = &state.sync;
-        let lists_digest = self.lists_digest(state);
+        let digests = (state.shared_digest(), self.lists_digest(state));
         let is_leader = self.is_leader();
         let disagrees = |peer: &Announcement| {
-            let is_equal = peer.shared_digest == state.shared_digest() && peer.sync.lists_digest == lists_digest;
             let follows = sync.is_followed_by(peer) && peer.sync.vote.ledger.matches(state.consensus.ledger());
-            match peer.state {
-                // A draining peer commits nothing more and synchronises when it restarts, but this node may lack its
-                // last commits.
-                NodeState::Draining => !is_equal && !sync.is_synchronized && announcements.is_reachable(&peer.origin),
-                _ => !is_equal || (is_leader && !follows),
-            }
+            let must_follow = is_leader && peer.state != NodeState::Draining;
+            (peer.shared_digest, peer.sync.lists_digest) != digests || (must_follow && !follows)
+        };
+        self.awaited_members(state, now, disagrees)
+    }
+
+    /// Returns the members that are behind according to their reports, or have yet to send one, and are worth waiting for.
+    pub(crate) fn awaited_members(
+        &self,
+        state: &MembershipState,
+        now: Moment,
+        is_behind: impl Fn(&Announcement) -> bool,
+    ) -> Vec<NodeId> {
+        let announcements = &state.announcements;
+        let sync = &state.sync;
+        let disagrees = |peer: &Announcement| match peer.state {
+            // A draining peer commits nothing more and synchronises when it restarts, but this node may lack its last
+            // commits.
+            NodeState::Draining => is_behind(peer) && !sync.is_synchronized && announcements.is_reachable(&peer.origin),
+            _ => is_behind(peer),
         };
         // After a start or a pause the links come up one by one, so a member's absence proves nothing yet.
         let is_connecting = !sync.is_synchronized && now < sync.awake_since + STARTUP_GRACE;
         let unlinked = state.liveness.unlinked_members(now);
         let is_awaited = |member: &&NodeId| match announcements.get(member) {
-            _ if **member == self.me => false,
+            _ if **member == self.me || !self.is_informed_about(state, member) => false,
             Some(peer) if announcements.is_reachable(member) => disagrees(peer),
             _ if is_connecting => !self.is_known_down(state, member),
             // The member is cut off behind a failed node and will adopt a link.
@@ -262,9 +306,8 @@ impl Membership {
     /// Returns whether all reachable members report `member` as down and, if this node has a link to `member`, a call
     /// over it has failed. This spares a restarted node the grace period when a member has been down for a while.
     fn is_known_down(&self, state: &MembershipState, member: &NodeId) -> bool {
-        let is_reachable_peer =
-            |peer: &&Announcement| peer.origin != self.me && state.announcements.is_reachable(&peer.origin);
-        let mut peers = state.announcements.iter().filter(is_reachable_peer).peekable();
+        let is_current = |peer: &&Announcement| peer.origin != self.me && self.is_informed_about(state, &peer.origin);
+        let mut peers = state.reachable().filter(is_current).peekable();
         peers.peek().is_some()
             && peers.all(|peer| peer.sync.down.contains(member))
             && state.neighbors.has_failed_since(member, state.sync.awake_since).unwrap_or(true)

@@ -315,6 +315,8 @@ pub enum StoredChange {
     /// The node has started or stopped serving partitions. `toggled` is the symmetric difference between the old and
     /// new sets.
     Holds { node: NodeId, toggled: Vec<PartitionId> },
+    /// Changes that share one write.
+    Several { changes: Vec<StoredChange> },
 }
 
 impl StoredInventories {
@@ -355,8 +357,9 @@ impl StoredInventories {
 
     /// Applies a change that [`StoredInventories::replace`] or [`StoredInventories::import`] returned.
     pub fn apply(&mut self, change: &StoredChange) {
-        self.changes += 1;
+        self.changes += u64::from(!matches!(change, StoredChange::Several { .. }));
         match change {
+            StoredChange::Several { changes } => changes.iter().for_each(|change| self.apply(change)),
             StoredChange::Inventory { node, inventory } => {
                 self.nodes.insert(node.clone(), StoredNode { changed: self.changes, inventory: inventory.clone() });
             }

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use overlay_cluster::consensus::Ledger;
+use overlay_cluster::routing::JoinedNodes;
 use overlay_cluster::tables::{EntryPatch, Proposal, TableCatalog, TableEntry, WriterId};
 use overlay_config::Config;
 use overlay_core::NodeId;
@@ -13,8 +14,9 @@ use overlay_runtime::journal::{Journal, JournalFiles};
 use overlay_runtime::state_dir::{CATALOG_FILE, StateDir, StateError, catalog_path};
 use overlay_transport::services::SharedStateUpdate;
 use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::Membership;
+use super::{Membership, MembershipState};
 
 /// For each table, the entry that will be proposed once its new partitions have reached the nodes they are placed on.
 pub(crate) type StagedEntries = BTreeMap<String, Arc<TableEntry>>;
@@ -209,17 +211,15 @@ impl CatalogReplica {
 }
 
 impl Membership {
-    /// Returns whether the neighbour announced a different catalog, proposal, member table or partition lists.
-    pub fn shared_state_differs_from(&self, neighbor: &NodeId) -> bool {
-        let state = self.lock();
-        state.announcements.get(neighbor).is_some_and(|announcement| {
-            announcement.shared_digest != state.shared_digest()
-                || announcement.sync.vote.ledger.proposal() != state.consensus.ledger().proposal()
-                || announcement.sync.lists_digest != self.lists_digest(&state)
-        })
+    /// Returns a digest of everything that neighbours reconcile: the shared state, the proposal and the partition lists.
+    pub(crate) fn state_digest(&self, state: &MembershipState) -> u64 {
+        // Serializing a stamp cannot fail.
+        let proposal = state.consensus.ledger().proposal().and_then(|stamp| serde_json::to_vec(stamp).ok());
+        let digest = state.shared_digest() ^ self.lists_digest(state).rotate_left(2);
+        xxh3_64_with_seed(&proposal.unwrap_or_default(), digest)
     }
 
-    /// Returns the other live nodes, each with whether it has the same catalog and member table as this node.
+    /// Returns the other live nodes, each with whether it has the same catalog and member table as this Leader.
     pub fn peer_agreement(&self) -> Vec<(NodeId, bool)> {
         let state = self.lock();
         let peers = state.announcements.iter().filter(|peer| peer.origin != self.me);
@@ -235,7 +235,7 @@ impl Membership {
             catalog,
             list_versions,
             wanted_proposal: state.wanted_proposal().cloned(),
-            joined_nodes: state.members.nodes().clone(),
+            members_digest: state.members.digest(),
             tokens_digest: state.tokens.digest(),
             ..SharedStateUpdate::default()
         }
@@ -252,6 +252,9 @@ impl Membership {
         self.merge_inventories(incoming.inventories);
         let mut response = self.shared_summary();
         let catalog = self.catalog().current();
+        if response.members_digest != incoming.members_digest {
+            response.joined_nodes = JoinedNodes::clone(&self.joined_nodes());
+        }
         if response.tokens_digest != incoming.tokens_digest {
             response.tokens = self.tokens().table().read().to_vec();
         }

@@ -88,6 +88,18 @@ pub struct AnnouncementBatch {
     pub entries: Vec<EntryPatch>,
     /// Likewise, the entries of the proposal that it has accepted.
     pub proposal: Vec<EntryPatch>,
+    /// The entries of its member table that have changed since its previous batch.
+    pub members: JoinedNodes,
+    /// The announcements that the receiver probably has. It requests the others.
+    pub offers: Vec<Offer>,
+}
+
+/// Identifies an announcement.
+#[derive(Debug, Clone)]
+pub struct Offer {
+    pub origin: NodeId,
+    pub incarnation: u64,
+    pub sequence: u64,
 }
 
 /// The response to an [`AnnouncementBatch`].
@@ -101,6 +113,8 @@ pub struct AnnounceResponse {
     pub load: Option<Load>,
     /// See [`overlay_cluster::routing::Announcements::digest`].
     pub digest: u64,
+    /// A digest of everything that a [`SharedStateUpdate`] reconciles.
+    pub state_digest: u64,
 }
 
 /// A request for a replica of a partition.
@@ -200,7 +214,9 @@ pub struct SharedStateUpdate {
     pub wanted_proposal: Option<Stamp>,
     /// The version of each partition list that the sender stores.
     pub list_versions: BTreeMap<NodeId, ListVersion>,
-    /// The sender's whole member table.
+    /// The digest of the sender's member table.
+    pub members_digest: u64,
+    /// That table, if the receiver reported another digest.
     pub joined_nodes: JoinedNodes,
     /// Committed entries that the receiver lacks.
     pub entries: Vec<EntryPatch>,

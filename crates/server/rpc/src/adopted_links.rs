@@ -24,8 +24,8 @@ use crate::peer_link::PeerLinks;
 
 /// How often a node checks whether it is cut off from the Leader.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// The same for a single node, which only waits for others to join.
-const LONE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The same for a single node, which only waits for others to join, and in a dense cluster, which has other paths.
+const SLOW_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A node's dynamic links, whichever end opened them. There is at most one per member.
 pub struct AdoptedLinks {
@@ -130,13 +130,16 @@ impl AdoptedLinks {
 /// Adopts and releases links as needed to reach the Leader, until the node stops.
 pub async fn run_adoption(adopted_links: Weak<AdoptedLinks>, membership: Arc<Membership>, clock: Clock) {
     let mut adoption = Adoption::new(adoption_candidates(&membership), clock());
+    let mut topologies = membership.topology_changes();
     let mut ticks = periodic(CHECK_INTERVAL);
-    let mut lone_ticks = periodic(LONE_CHECK_INTERVAL);
+    let mut slow_ticks = periodic(SLOW_CHECK_INTERVAL);
     loop {
-        let timer = if membership.is_alone() { &mut lone_ticks } else { &mut ticks };
+        let timer = if membership.is_alone() || membership.is_dense() { &mut slow_ticks } else { &mut ticks };
         timer.tick().await;
         let Some(adopted_links) = adopted_links.upgrade() else { return };
-        adoption.set_candidates(adoption_candidates(&membership), clock());
+        if topologies.borrow_and_update().has_changed() {
+            adoption.set_candidates(adoption_candidates(&membership), clock());
+        }
         adoption.set_suspected(membership.suspected_members());
         if let Some(peer) = adoption.adopted().cloned()
             && !adopted_links.has_adopted(&peer)
@@ -169,7 +172,7 @@ fn adoption_candidates(membership: &Membership) -> Vec<NodeId> {
     }
     let is_candidate = |node: &&NodeId| *node != me && !topology.are_neighbors(me, node);
     let mut candidates: Vec<NodeId> = topology.members.keys().filter(is_candidate).cloned().collect();
-    let first_in_succession = topology.succession().first().copied();
+    let first_in_succession = topology.succession.first();
     candidates.sort_by_key(|node| Some(node) != first_in_succession);
     candidates
 }

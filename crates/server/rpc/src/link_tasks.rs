@@ -1,5 +1,5 @@
 //! The tasks that maintain this node's links. Each performs a handshake, then sends announcements as they change, or a
-//! heartbeat every second.
+//! heartbeat.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use overlay_core::NodeId;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::{FailureKind, Reason};
 use overlay_host::files;
-use overlay_membership::{Membership, OutgoingBatch};
+use overlay_membership::{HEARTBEAT_INTERVAL, Membership, OutgoingBatch};
 use overlay_runtime::periodic;
 use overlay_transport::services::{AnnounceResponse, HelloResponse, LinkKind};
 use tokio::sync::Notify;
@@ -20,14 +20,10 @@ use crate::dialer::Dialer;
 use crate::peer_link::{PeerLink, PeerLinks};
 use crate::spares;
 
-/// The heartbeat interval.
-pub(crate) const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(1);
 /// The timeout for one call. It is generous because a process on a busy machine may wait for the CPU.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 /// The maximum number of announcing calls in progress on a link between hosts.
 const CALLS_MAX: usize = 16;
-/// The largest cluster in which calls overlap. A larger one needs the wait for a response to collect its many announcements.
-const OVERLAPPING_MEMBERS_MAX: usize = 8;
 /// The least time between overlapping calls, in which a burst of announcements collects into one.
 const CALL_INTERVAL_MIN: Duration = Duration::from_millis(2);
 /// The time after a handshake within which a neighbour that can dial this node calls back.
@@ -83,6 +79,8 @@ async fn call_neighbor(
                 }
                 tracing::error!("{rejection}");
                 membership.link_rejected(None, rejection);
+                // The neighbour may have another address by now, which only a new connection looks up.
+                replace_connection(&mut link, &neighbor, links);
                 tokio::time::sleep(REJECTION_RETRY_DELAY).await;
                 continue;
             }
@@ -92,7 +90,7 @@ async fn call_neighbor(
                     Some(Reason::IdInUse) => membership.record_id_rejection(&neighbor),
                     // The member tables differ: one of the two nodes has missed a join or a removal.
                     Some(Reason::NotANeighbor | Reason::NotAdopted) if membership.has_joined_nodes() => {
-                        reconcile_shared_state(membership, &link, &neighbor).await;
+                        reconcile_with_neighbor(membership, &link, &neighbor).await;
                     }
                     _ => {}
                 }
@@ -102,6 +100,8 @@ async fn call_neighbor(
                 if is_rejected {
                     tracing::error!(%neighbor, %failure, "the neighbour rejected the link");
                     membership.link_rejected(failure.reason, format!("{neighbor} rejected the link: {failure}"));
+                    // Another member may have rejected it, at the neighbour's previous address.
+                    replace_connection(&mut link, &neighbor, links);
                 }
                 membership.announce_failed(&neighbor, failure.kind == FailureKind::Unavailable);
                 // A new connection failed too. Abort the old one so that its scans fail over to other nodes now.
@@ -154,21 +154,19 @@ async fn announce(
     *last_success_at = greeted_at;
     let mut calls = FuturesOrdered::new();
     let mut reconciliations = FuturesOrdered::new();
-    let mut has_new_response = false;
+    let mut needs_reconciliation = false;
     // If set, the next call may start then, although others are in progress.
     let mut overlap_at = None;
     wakeup.notify_one();
     loop {
-        if reconciliations.is_empty()
-            && std::mem::take(&mut has_new_response)
-            && needs_reconciliation(membership, neighbor)
-        {
-            reconciliations.push_back(reconcile_shared_state(membership, link, neighbor));
+        if reconciliations.is_empty() && std::mem::take(&mut needs_reconciliation) {
+            reconciliations.push_back(reconcile_with_neighbor(membership, link, neighbor));
         }
-        let is_small_cluster = membership.topology().members.len() <= OVERLAPPING_MEMBERS_MAX;
-        let calls_max = if leaves_host && is_small_cluster { CALLS_MAX } else { 1 };
+        let pace = membership.link_pace(neighbor);
+        let calls_max = if leaves_host && pace.may_overlap { CALLS_MAX } else { 1 };
         let is_idle = calls.is_empty();
-        let heartbeat_at = *last_success_at + ANNOUNCE_INTERVAL;
+        let heartbeat_at = *last_success_at + pace.heartbeat_interval;
+        let earliest = if is_idle { Some(*last_success_at + pace.gap) } else { overlap_at };
         tokio::select! {
             biased;
             Some(Call { outgoing, sent_at, outcome }) = calls.next() => {
@@ -177,17 +175,18 @@ async fn announce(
                     Err(failure) => return Interruption::Failed(failure),
                 };
                 *last_success_at = Instant::now();
-                membership.announce_succeeded(neighbor, &outgoing, &response, *last_success_at - sent_at);
+                let differs = membership.announce_succeeded(neighbor, &outgoing, &response, *last_success_at - sent_at);
                 if response.nonce != handshake.nonce {
                     return Interruption::PeerRestarted;
                 }
                 if may_have_firewall && sent_at >= greeted_at + CALL_BACK_TIME && !membership.is_called_by(neighbor) {
                     is_uncalled.notify_one();
                 }
-                has_new_response = true;
+                // A neighbour that never calls back may be dialling this node's previous address.
+                needs_reconciliation = differs || (membership.has_joined_nodes() && !membership.is_alive(neighbor));
             }
             Some(()) = reconciliations.next() => {}
-            () = wait_until_due(&wakeup, is_idle, heartbeat_at, overlap_at), if calls.len() < calls_max => {
+            () = wait_until_due(&wakeup, earliest, is_idle.then_some(heartbeat_at)), if calls.len() < calls_max => {
                 // Clear the notification before reading, so that a change in between triggers the next call.
                 let _ = wakeup.notified().now_or_never();
                 if let Some(faults) = &dialer.faults {
@@ -201,15 +200,16 @@ async fn announce(
     }
 }
 
-/// Waits for a new announcement, or until an idle link needs a heartbeat.
-async fn wait_until_due(wakeup: &Notify, is_idle: bool, heartbeat_at: Instant, overlap_at: Option<Instant>) {
-    if is_idle {
-        let _ = tokio::time::timeout_at(heartbeat_at, wakeup.notified()).await;
-        return;
+/// Waits until `earliest`, if there is such a time, and then for a new announcement or a heartbeat.
+async fn wait_until_due(wakeup: &Notify, earliest: Option<Instant>, heartbeat_at: Option<Instant>) {
+    let Some(earliest) = earliest else { return std::future::pending().await };
+    if earliest > Instant::now() {
+        tokio::time::sleep_until(earliest).await;
     }
-    let Some(overlap_at) = overlap_at else { return std::future::pending().await };
-    tokio::time::sleep_until(overlap_at).await;
-    wakeup.notified().await;
+    match heartbeat_at {
+        Some(heartbeat_at) => drop(tokio::time::timeout_at(heartbeat_at, wakeup.notified()).await),
+        None => wakeup.notified().await,
+    }
 }
 
 /// An announcing call that has ended.
@@ -225,27 +225,25 @@ async fn send(link: &PeerLink, outgoing: OutgoingBatch) -> Call {
     Call { outgoing, sent_at, outcome }
 }
 
-fn needs_reconciliation(membership: &Membership, neighbor: &NodeId) -> bool {
-    // A neighbour that never calls back may be dialling this node's previous address.
-    let is_silent = membership.has_joined_nodes() && !membership.is_alive(neighbor);
-    is_silent || membership.shared_state_differs_from(neighbor)
+/// Reconciles the shared state with a neighbour. Whatever remains is sent after the next announcement.
+async fn reconcile_with_neighbor(membership: &Membership, link: &PeerLink, neighbor: &NodeId) {
+    if let Err(failure) = reconcile_shared_state(membership, link).await {
+        tracing::debug!(%neighbor, %failure, "cannot reconcile the catalog");
+    }
 }
 
-/// Reconciles the catalog, the member table and the partition lists with a neighbour. Whatever remains is sent
-/// after the next announcement.
-async fn reconcile_shared_state(membership: &Membership, link: &PeerLink, neighbor: &NodeId) {
+/// Reconciles the catalog, the member table, the tokens and the partition lists with a member, in a few round trips.
+pub async fn reconcile_shared_state(membership: &Membership, link: &PeerLink) -> Result<(), Failure> {
     let mut request = membership.shared_summary();
     for _ in 0..SHARED_ROUNDS_MAX {
-        let response = match link.reconcile(request, CALL_TIMEOUT).await {
-            Ok(response) => response,
-            Err(failure) => return tracing::debug!(%neighbor, %failure, "cannot reconcile the catalog"),
-        };
+        let response = link.reconcile(request, CALL_TIMEOUT).await?;
         let may_have_more = response.has_payload();
         request = membership.reconcile(response);
-        if !may_have_more && !request.has_payload() {
-            return;
+        if !may_have_more && !request.has_payload() && request.joined_nodes.is_empty() {
+            break;
         }
     }
+    Ok(())
 }
 
 /// Replaces a connection that timed out with a new one, and returns the old one. A stalled connection must not block
@@ -258,7 +256,7 @@ fn replace_connection(link: &mut PeerLink, neighbor: &NodeId, links: &PeerLinks)
 
 /// Checks every second for changes caused by the passage of time, such as silent links and expired grace periods.
 pub async fn run_membership_ticks(membership: Arc<Membership>) {
-    let mut ticks = periodic(ANNOUNCE_INTERVAL);
+    let mut ticks = periodic(HEARTBEAT_INTERVAL);
     loop {
         ticks.tick().await;
         if let Ok(space) = files::disk_space(membership.state_dir().path()) {

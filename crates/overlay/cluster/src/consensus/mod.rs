@@ -14,6 +14,8 @@
 //! There is no log either. Committed state is merged between neighbours, and the caller passes in only the votes of
 //! nodes whose committed state equals its own. Safety does not depend on who leads, or on how many nodes do.
 //!
+//! Only a few members vote. The Leader replaces them like any other change, with those that [`rank_voters`] prefers.
+//!
 //! A node that has lost its ledger votes again only after a majority of the others has supported a ballot that began
 //! after the loss (Liskov and Cowling, "Viewstamped Replication Revisited", 2012, section 4.3).
 
@@ -31,6 +33,9 @@ use overlay_core::NodeId;
 use crate::tables::Stamp;
 pub use attempt::Attempt;
 pub use ledger::{Accepted, Ballot, Change, Ledger, Position, Standing, Vote};
+
+/// The default number of voters. Seven survive three simultaneous failures, and each further one costs a call per lease.
+pub const VOTERS_DEFAULT: usize = 7;
 
 /// The sides of a network split that accept changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -57,6 +62,8 @@ pub struct View<'a> {
     pub members: BTreeSet<&'a NodeId>,
     /// The members that should stop voting.
     pub leaving: BTreeSet<&'a NodeId>,
+    /// The members in the order in which they should vote. Only a Leader needs it.
+    pub ranking: &'a [NodeId],
     /// The votes to consider, including the node's own. They may be arbitrarily old.
     pub votes: BTreeMap<&'a NodeId, &'a Vote>,
 }
@@ -66,6 +73,7 @@ pub struct View<'a> {
 pub struct Consensus {
     process: u64,
     configured_mode: Option<WriteMode>,
+    voters_max: usize,
     ledger: Ledger,
     /// Set while `ledger.promised` is a ballot that this node leads.
     leadership: Option<Leadership>,
@@ -73,7 +81,7 @@ pub struct Consensus {
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 struct Leadership {
-    /// The processes that were known not to be intact when the ballot began.
+    /// The processes that should vote, and were known not to be intact when the ballot began.
     recovering: BTreeSet<u64>,
     /// Whether a quorum has shown that this node has every change of earlier ballots.
     is_established: bool,
@@ -81,8 +89,11 @@ struct Leadership {
 
 impl Consensus {
     /// Resumes from a stored ledger. `process` must differ from that of every other process, past or present.
-    pub fn new(process: u64, configured_mode: Option<WriteMode>, ledger: Ledger) -> Consensus {
-        Consensus { process, configured_mode, ledger, leadership: None }
+    ///
+    /// As the Leader, this node chooses up to `voters_max` voters. In the mode `available` any member may write, so all vote.
+    pub fn new(process: u64, configured_mode: Option<WriteMode>, voters_max: usize, ledger: Ledger) -> Consensus {
+        let voters_max = if configured_mode == Some(WriteMode::Available) { usize::MAX } else { voters_max };
+        Consensus { process, configured_mode, voters_max, ledger, leadership: None }
     }
 
     /// Returns the state to store.
@@ -129,11 +140,20 @@ impl Consensus {
         self.leadership = None;
     }
 
-    /// Begins a ballot unless this node leads one that all `followers` can support.
-    pub fn lead(&mut self, followers: &[&Vote]) {
-        let highest = followers.iter().map(|vote| vote.ledger.promised).fold(self.ledger.promised, Ballot::max);
-        let recovering = followers.iter().filter(|vote| vote.ledger.standing != Standing::Intact);
-        let recovering: BTreeSet<u64> = recovering.map(|vote| vote.process).collect();
+    /// Begins a ballot unless this node leads one that all `followers` can support, and that admits those which should
+    /// vote and as many spares. Other nodes join without a new ballot.
+    ///
+    /// While a member is dead, a new ballot must wait out the leases of the old one. A spare replaces it without that.
+    pub fn lead(&mut self, followers: &View) {
+        let highest = followers.votes.values().map(|vote| vote.ledger.promised).fold(self.ledger.promised, Ballot::max);
+        let wanted = self.best_voters(followers, self.voters_max.saturating_mul(2), |vote| vote.is_stored);
+        let mut recovering = BTreeSet::new();
+        for (id, vote) in &followers.votes {
+            let should_vote = wanted.contains(id) || self.takes_part(id, followers.members.len());
+            if should_vote && vote.ledger.standing != Standing::Intact {
+                recovering.insert(vote.process);
+            }
+        }
         let covers_all = self.leadership.as_ref().is_some_and(|current| recovering.is_subset(&current.recovering));
         if highest > self.ledger.promised || !covers_all {
             self.ledger.promised = Ballot { round: highest.round + 1, process: self.process };
@@ -215,6 +235,12 @@ impl Consensus {
         }
     }
 
+    /// Returns whether a member votes, or will once it has caught up because the cluster has no others to choose from.
+    pub fn takes_part(&self, id: &NodeId, member_count: usize) -> bool {
+        let voters = &self.ledger.position.voters;
+        member_count <= self.voters_max || voters.is_empty() || voters.contains(id)
+    }
+
     /// Returns whether the votes that `counts` selects are enough for a change.
     pub fn is_quorum(&self, view: &View, counts: impl Fn(&Vote) -> bool) -> bool {
         match self.mode(view) {
@@ -248,15 +274,26 @@ impl Consensus {
         self.is_quorum(view, |vote| vote.is_stored && vote.ledger.matches(&self.ledger))
     }
 
-    /// Adds the members that have caught up and removes those that leave, unless the result could decide nothing.
-    fn next_voters(&self, view: &View) -> BTreeSet<NodeId> {
+    /// Returns the best `count` members that stay, and that vote already or whose votes `is_candidate` selects.
+    fn best_voters<'a>(
+        &'a self,
+        view: &View<'a>,
+        count: usize,
+        is_candidate: impl Fn(&Vote) -> bool,
+    ) -> BTreeSet<&'a NodeId> {
         let current = self.voters(view);
-        let has_caught_up =
-            |id: &NodeId| view.votes.get(id).is_some_and(|vote| vote.is_stored && vote.ledger.can_vote());
         // A pair stays one until a member has left. One node could commit the change alone, while the other still writes.
         let is_pair = self.configured_mode.is_none() && self.mode(view) == WriteMode::Available;
-        let staying = view.members.iter().copied().filter(|id| is_pair || !view.leaving.contains(id));
-        let next: BTreeSet<&NodeId> = staying.filter(|id| current.contains(id) || has_caught_up(id)).collect();
+        let staying = view.ranking.iter().filter(|id| is_pair || !view.leaving.contains(id));
+        let able =
+            staying.filter(|id| current.contains(id) || view.votes.get(id).is_some_and(|vote| is_candidate(vote)));
+        able.take(count).collect()
+    }
+
+    /// Returns the best voters among the members that have caught up, unless those could decide nothing.
+    fn next_voters(&self, view: &View) -> BTreeSet<NodeId> {
+        let current = self.voters(view);
+        let next = self.best_voters(view, self.voters_max, |vote| vote.is_stored && vote.ledger.can_vote());
         let needs_no_majority = self.configured_mode == Some(WriteMode::Available) && !next.is_empty();
         let can_decide = needs_no_majority || view.has_majority_of(&next, |vote| vote.is_stored);
         if can_decide { next } else { current }.into_iter().cloned().collect()
@@ -267,5 +304,59 @@ impl View<'_> {
     fn has_majority_of(&self, voters: &BTreeSet<&NodeId>, counts: impl Fn(&Vote) -> bool) -> bool {
         let votes = voters.iter().filter_map(|id| self.votes.get(id));
         2 * votes.filter(|vote| vote.ledger.can_vote() && counts(vote)).count() > voters.len()
+    }
+}
+
+/// Orders the members by their fitness to vote: live ones first, one from each host before a second from any, and otherwise as
+/// in `succession`. A member that is not in `hosts` has a host of its own.
+pub fn rank_voters(
+    succession: &[NodeId],
+    hosts: &BTreeMap<NodeId, String>,
+    is_down: impl Fn(&NodeId) -> bool,
+) -> Vec<NodeId> {
+    let mut members_by_host: BTreeMap<&str, usize> = BTreeMap::new();
+    let mut ranked = Vec::with_capacity(succession.len());
+    for id in succession {
+        let mut rank = if is_down(id) { usize::MAX } else { 0 };
+        if let (0, Some(host)) = (rank, hosts.get(id)) {
+            let earlier = members_by_host.entry(host).or_default();
+            rank = *earlier;
+            *earlier += 1;
+        }
+        ranked.push((rank, id));
+    }
+    ranked.sort_by_key(|(rank, _)| *rank);
+    ranked.into_iter().map(|(_, id)| id.clone()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use overlay_core::ids::join_ids;
+
+    use super::*;
+
+    #[test]
+    fn ballot_admits_spares_but_no_further_members() {
+        let ids: Vec<NodeId> = (0..10).map(|number| number.to_string().as_str().into()).collect();
+        let position = Position { epoch: 0, index: 1, voters: ids[..3].iter().cloned().collect() };
+        let ledger = Ledger { position, standing: Standing::Recovering, ..Ledger::default() };
+        let vote = |process| Vote { process, ledger: ledger.clone(), is_stored: true, admitted: BTreeSet::new() };
+        let votes: Vec<Vote> = (0..10).map(vote).collect();
+        let mut leader = Consensus::new(0, None, 3, ledger.clone());
+        let mut round_with = |count: usize| {
+            let votes = ids.iter().zip(&votes).take(count).collect();
+            leader.lead(&View { members: ids.iter().collect(), leaving: BTreeSet::new(), ranking: &ids, votes });
+            leader.ledger.promised.round
+        };
+        assert_eq!([3, 3, 6, 7, 10].map(&mut round_with), [1, 1, 2, 2, 2]);
+    }
+
+    #[test]
+    fn voters_are_alive_and_spread_over_hosts() {
+        let succession = ["a1", "a2", "a3", "b1", "b2", "c1"].map(NodeId::from);
+        let hosts = succession.iter().map(|id| (id.clone(), id.as_str()[..1].to_owned())).collect();
+        let rank = |down: &str| join_ids(&rank_voters(&succession, &hosts, |id| down.contains(id.as_str())), " ");
+        assert_eq!(rank(""), "a1 b1 c1 a2 b2 a3");
+        assert_eq!(rank("a1 c1"), "a2 b1 a3 b2 a1 c1");
     }
 }

@@ -15,8 +15,11 @@ struct Cluster {
     mode: WriteMode,
     /// The number of nodes that vote at first. The others are joining.
     voters: usize,
+    voters_max: usize,
     /// The sets of nodes that a Leader may regard as leaving.
     leaving: &'static [&'static [usize]],
+    /// The orders in which a Leader may prefer the nodes as voters, depending on which it regards as down.
+    rankings: Vec<[NodeId; NODES]>,
     changes: u64,
     budget: Budget,
 }
@@ -51,6 +54,7 @@ enum Event {
     },
     Advance {
         leaving: &'static [usize],
+        ranking: usize,
     },
     Propose,
     Delay,
@@ -58,8 +62,9 @@ enum Event {
 }
 
 impl Cluster {
-    fn view<'a>(&'a self, votes: &'a [Option<Vote>], leaving: &[usize]) -> View<'a> {
+    fn view<'a>(&'a self, votes: &'a [Option<Vote>], leaving: &[usize], ranking: usize) -> View<'a> {
         View {
+            ranking: &self.rankings[ranking],
             members: self.ids.iter().collect(),
             leaving: leaving.iter().map(|node| &self.ids[*node]).collect(),
             votes: self.ids.iter().zip(votes).filter_map(|(id, vote)| Some((id, vote.as_ref()?))).collect(),
@@ -75,7 +80,8 @@ impl Model for Cluster {
     fn init_states(&self) -> Vec<State> {
         let position = Position { epoch: 0, index: 1, voters: self.ids[..self.voters].iter().cloned().collect() };
         let ledger = Ledger { position, standing: Standing::Intact, ..Ledger::default() };
-        let mut nodes = [0, 1, 2].map(|process| Consensus::new(process, Some(self.mode), ledger.clone()));
+        let mut nodes =
+            [0, 1, 2].map(|process| Consensus::new(process, Some(self.mode), self.voters_max, ledger.clone()));
         nodes[0].leadership = Some(Leadership { recovering: BTreeSet::new(), is_established: true });
         vec![State {
             nodes,
@@ -94,7 +100,9 @@ impl Model for Cluster {
             allow(Event::LoseDisk, state.budget.lost_disks > 0);
             allow(Event::Delay, state.budget.delayed_votes > 0);
             allow(Event::Propose, may_decide);
-            self.leaving.iter().for_each(|leaving| allow(Event::Advance { leaving }, may_decide));
+            for leaving in self.leaving {
+                (0..self.rankings.len()).for_each(|ranking| allow(Event::Advance { leaving, ranking }, may_decide));
+            }
             for follows in [false, true] {
                 allow(Event::Receive { from: None, follows }, state.delayed.is_some());
                 (0..NODES).for_each(|from| allow(Event::Receive { from: Some(from), follows }, from != me));
@@ -110,10 +118,10 @@ impl Model for Cluster {
         match event {
             Event::Lead => {
                 state.budget.ballots -= 1;
-                let recovering = before.nodes.iter().filter(|other| !other.ledger.can_vote());
-                let followers: Vec<Vote> = recovering.map(|other| other.vote(true)).collect();
+                let recovering =
+                    before.nodes.each_ref().map(|other| (!other.ledger.can_vote()).then(|| other.vote(true)));
                 node.resign();
-                node.lead(&Vec::from_iter(&followers));
+                node.lead(&self.view(&recovering, &[], self.rankings.len() - 1));
             }
             Event::Receive { from, follows } => {
                 let (from, vote) = from.map(|from| (from, before.nodes[from].vote(true))).or(before.delayed.clone())?;
@@ -123,14 +131,14 @@ impl Model for Cluster {
                 }
                 support[from] = Some(vote);
             }
-            Event::Advance { leaving } => {
-                let change = node.advance(&self.view(support, leaving));
+            Event::Advance { leaving, ranking } => {
+                let change = node.advance(&self.view(support, leaving, ranking));
                 state.committed.extend(change.map(|change| (node.ledger.position.index, change)));
             }
             Event::Propose => {
                 let stamp =
                     Stamp { counter: node.ledger.promised.round, writer: node.process.to_string().as_str().into() };
-                node.propose(stamp, &self.view(support, &[]));
+                node.propose(stamp, &self.view(support, &[], 0));
             }
             Event::Delay => {
                 state.budget.delayed_votes -= 1;
@@ -139,7 +147,7 @@ impl Model for Cluster {
             Event::LoseDisk => {
                 state.budget.lost_disks -= 1;
                 let ledger = Ledger { standing: Standing::Recovering, ..Ledger::default() };
-                *node = Consensus::new(node.process + NODES as u64, Some(self.mode), ledger);
+                *node = Consensus::new(node.process + NODES as u64, Some(self.mode), self.voters_max, ledger);
             }
         }
         // Forgetting the votes that cannot count keeps the number of states small.
@@ -159,7 +167,9 @@ impl Model for Cluster {
                 state.committed.iter().any(|(_, change)| matches!(change, Change::Catalog(stamp) if stamp.counter > 0))
             }),
             Property::sometimes("the voters change, if they may", |cluster: &Cluster, state: &State| {
-                cluster.leaving.len() == 1 || state.nodes[2].ledger.position.voters.len() != cluster.voters
+                let initial = &cluster.ids[..cluster.voters];
+                cluster.leaving.len() * cluster.rankings.len() == 1
+                    || state.nodes[2].ledger.position.voters.iter().ne(initial)
             }),
             Property::sometimes("every node recovers", |_, state: &State| {
                 state.budget.lost_disks == 0 && state.nodes.iter().all(|node| node.ledger.can_vote())
@@ -172,16 +182,27 @@ const TAKEOVER: Budget = Budget { ballots: 1, lost_disks: 0, delayed_votes: 0 };
 
 fn three_voters(budget: Budget) -> Cluster {
     let ids = ["A", "B", "C"].map(NodeId::from);
-    Cluster { ids, mode: WriteMode::Majority, voters: NODES, leaving: &[&[]], changes: 2, budget }
+    let rankings = vec![ids.clone()];
+    let mode = WriteMode::Majority;
+    Cluster { ids, mode, voters: NODES, voters_max: NODES, leaving: &[&[]], rankings, changes: 2, budget }
 }
 
-/// Checks stable voters, voters that leave, voters that join, and a lost disk.
+/// Returns a cluster in which only `voters` nodes vote, and each Leader may replace any of them at any time.
+fn replaced_voters(voters: usize, budget: Budget) -> Cluster {
+    let rankings = [["A", "B", "C"], ["B", "C", "A"], ["C", "A", "B"]].map(|ids| ids.map(NodeId::from)).into();
+    Cluster { voters, voters_max: voters, rankings, ..three_voters(budget) }
+}
+
+/// Checks stable voters, voters that leave, join or are replaced, and a lost disk.
 fn check_scenarios(budget: Budget) {
     for cluster in [
         Cluster { changes: 3, ..three_voters(budget) },
         Cluster { leaving: &[&[], &[0], &[1, 2]], ..three_voters(budget) },
         Cluster { voters: 1, leaving: &[&[], &[0]], ..three_voters(budget) },
         three_voters(Budget { lost_disks: 1, ..budget }),
+        replaced_voters(1, budget),
+        replaced_voters(2, budget),
+        replaced_voters(2, Budget { lost_disks: 1, ..budget }),
     ] {
         let checker = cluster.checker().spawn_bfs().join();
         println!("{budget:?}: {} states", checker.unique_state_count());

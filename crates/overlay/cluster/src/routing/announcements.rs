@@ -11,6 +11,9 @@
 //! announcement replaces all earlier ones from its origin. A node's list of known partitions is long and rarely
 //! changes, so most announcements carry only its digest, and the receiver keeps its stored list if the digest matches.
 //!
+//! A change that concerns only the Leader, or only the voters, is a *revision*: the same announcement with a later
+//! [`SyncReport`]. It is routed instead of flooded, and is not part of the digest, so other nodes keep an earlier report.
+//!
 //! Invariants:
 //! - The accepted numbers of an origin only increase, even after it has failed, so a delayed message cannot revive a
 //!   node.
@@ -24,7 +27,7 @@
 //! layer rejects numbers above [`incarnation_max`], from which a node could not continue.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use overlay_core::moment::Moment;
@@ -162,6 +165,8 @@ pub struct LeaderStrategies {
 /// The part of an announcement from which a Leader learns whether the members agree with it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SyncReport {
+    /// The number of times that the report or the shared digest has changed under the announcement's sequence number.
+    pub revision: u64,
     /// An identifier that changes whenever the node starts, resumes after a pause, becomes the Leader, or abandons a
     /// [`crate::consensus::Attempt`]. Terms can be compared only for equality.
     pub term: u64,
@@ -184,18 +189,37 @@ pub struct Poll {
     pub number: u64,
     /// The node's clock when it sent or answered the poll, in Unix milliseconds.
     pub unix_ms: u64,
+    /// Whether the poll and its responses are flooded, because their routes have not brought a majority in time.
+    pub is_flooded: bool,
+}
+
+/// The parts of an announcement against which the next one of its origin is encoded.
+#[derive(Debug)]
+pub struct DeltaBase {
+    pub nonce: u64,
+    pub sequence: u64,
+    pub revision: u64,
+    lists: [Arc<Vec<PartitionId>>; 3],
+    placement: Option<Arc<Placement>>,
 }
 
 impl Announcement {
+    /// Returns the base for the next announcement of the origin.
+    pub fn delta_base(&self) -> DeltaBase {
+        DeltaBase {
+            nonce: self.nonce,
+            sequence: self.sequence,
+            revision: self.sync.revision,
+            lists: [&self.loaded_partitions, &self.on_disk, &self.stored_replicas].map(Arc::clone),
+            placement: self.placement.clone(),
+        }
+    }
+
     /// Replaces the partition lists and the placement with their symmetric differences from those of `base`. The
     /// operation is its own inverse, so it both encodes and decodes a delta.
-    pub fn symmetric_diff(mut self, base: &Announcement) -> Announcement {
-        let lists = [
-            (&mut self.loaded_partitions, &base.loaded_partitions),
-            (&mut self.on_disk, &base.on_disk),
-            (&mut self.stored_replicas, &base.stored_replicas),
-        ];
-        for (list, base) in lists {
+    pub fn symmetric_diff(mut self, base: &DeltaBase) -> Announcement {
+        let lists = [&mut self.loaded_partitions, &mut self.on_disk, &mut self.stored_replicas];
+        for (list, base) in lists.into_iter().zip(&base.lists) {
             // Sharing an unchanged list saves memory on nodes with many links.
             *list = if list.is_empty() { Arc::clone(base) } else { Arc::new(symmetric_difference(list, base)) };
         }
@@ -223,6 +247,8 @@ pub enum ReceiveOutcome {
     Fresh,
     /// The announcement is new, but its partition list is missing. Flood it, and request the list from the sender.
     NeedsPartitionList,
+    /// Only the report is new. Pass it on towards the nodes that need it.
+    Revised,
     /// The announcement is a duplicate or outdated. Drop it.
     Stale,
     /// The origin is not a configured member. Drop the announcement.
@@ -239,8 +265,16 @@ pub struct Announcements {
     members: BTreeSet<NodeId>,
     expire_after: Duration,
     latest: BTreeMap<NodeId, StoredAnnouncement>,
-    /// Incremented whenever the result of [`Announcements::graph`] may have changed.
+    /// The links that both ends report, even if their announcements have expired.
+    links: Arc<Graph>,
     graph_version: u64,
+    links_changed_at: Moment,
+    /// The graph version at the last [`Announcements::update_reachability`].
+    checked_version: u64,
+    // These are computed on demand. Each takes time in proportion to the members, and is needed for most messages.
+    valid_links: OnceLock<Arc<Graph>>,
+    reachable: OnceLock<BTreeSet<NodeId>>,
+    digest: OnceLock<u64>,
 }
 
 #[derive(Debug)]
@@ -272,19 +306,45 @@ impl Announcements {
     /// Call `announce` before the first `receive`; otherwise this node's own old announcements appear to come from an
     /// impostor.
     pub fn new(own_id: NodeId, members: BTreeSet<NodeId>, expire_after: Duration) -> Announcements {
-        Announcements { own_id, members, expire_after, latest: BTreeMap::new(), graph_version: 0 }
+        Announcements {
+            own_id,
+            members,
+            expire_after,
+            latest: BTreeMap::new(),
+            links: Arc::default(),
+            graph_version: 0,
+            links_changed_at: Moment::START,
+            checked_version: 0,
+            valid_links: OnceLock::new(),
+            reachable: OnceLock::new(),
+            digest: OnceLock::new(),
+        }
     }
 
     /// Sets the nodes whose announcements are accepted, and discards the announcements of all others.
     pub fn configure(&mut self, members: BTreeSet<NodeId>) {
-        self.latest.retain(|node, _| members.contains(node));
+        for (node, _) in self.latest.extract_if(.., |node, _| !members.contains(node)) {
+            Arc::make_mut(&mut self.links).remove_node(&node);
+        }
         self.members = members;
-        self.graph_version += 1;
+        self.begin_graph_version();
     }
 
     /// Returns the nodes whose announcements are accepted.
-    pub fn members(&self) -> impl Iterator<Item = &NodeId> {
+    pub fn members(&self) -> impl ExactSizeIterator<Item = &NodeId> {
         self.members.iter()
+    }
+
+    /// Returns the number of members that have an announcement, even an expired one.
+    pub fn known_count(&self) -> usize {
+        self.latest.len()
+    }
+
+    /// Iterates over the members without a valid announcement.
+    pub fn absent(&self) -> impl Iterator<Item = &NodeId> {
+        // Both are in id order, and only members have announcements.
+        let mut present = self.iter().peekable();
+        self.members.iter().filter(move |id| present.next_if(|peer| peer.origin == **id).is_none())
     }
 
     /// Returns whether announcements from `origin` are accepted.
@@ -321,17 +381,25 @@ impl Announcements {
         }
         let previous = self.latest.get_mut(&announcement.origin).map(|entry| &mut entry.announcement);
         if highest_number.is_some_and(|highest| announcement.number() <= highest) {
-            // An announcement with an equal number is useful only if it carries the missing partition list.
-            if let Some(stored) = previous
-                && stored.number() == announcement.number()
-                && stored.lacks_partition_list()
+            // An announcement with an equal number is useful only if it has a later report or the missing partition list.
+            let Some(stored) = previous.filter(|stored| stored.number() == announcement.number()) else {
+                return ReceiveOutcome::Stale;
+            };
+            let mut outcome = ReceiveOutcome::Stale;
+            if stored.nonce == announcement.nonce && stored.sync.revision < announcement.sync.revision {
+                stored.sync = announcement.sync;
+                stored.shared_digest = announcement.shared_digest;
+                outcome = ReceiveOutcome::Revised;
+            }
+            if stored.lacks_partition_list()
                 && stored.partition_list_digest == announcement.partition_list_digest
                 && announcement.partition_list.is_some()
             {
                 stored.partition_list = announcement.partition_list;
-                return ReceiveOutcome::Fresh;
+                self.digest.take();
+                outcome = ReceiveOutcome::Fresh;
             }
-            return ReceiveOutcome::Stale;
+            return outcome;
         }
         if let Some(previous) = previous
             && announcement.partition_list.is_none()
@@ -346,18 +414,37 @@ impl Announcements {
 
     /// Recomputes reachability after announcements were received. Returns the expired nodes that are reachable again.
     pub fn update_reachability(&mut self, now: Moment) -> Vec<NodeId> {
-        let reachable = self.build_graph(|node| self.get_including_expired(node)).reachable(&self.own_id);
         let mut restored = Vec::new();
+        if self.checked_version == self.graph_version {
+            return restored;
+        }
+        let reachable = self.reachable.get_or_init(|| self.links.reachable(&self.own_id));
         for (node, entry) in &mut self.latest {
-            if *node == self.own_id || reachable.contains(node) {
+            if reachable.contains(node) {
                 restored.extend((entry.reachability == Reachability::Expired).then(|| node.clone()));
                 entry.reachability = Reachability::Reachable;
             } else if entry.reachability == Reachability::Reachable {
                 entry.reachability = Reachability::UnreachableSince(now);
             }
         }
-        self.graph_version += restored.len() as u64;
+        // Whoever has seen this version may have seen it before the nodes were marked.
+        self.graph_version += 1;
+        if !restored.is_empty() {
+            self.begin_graph_version();
+        }
+        self.checked_version = self.graph_version;
         restored
+    }
+
+    /// Returns this node and those to which links lead.
+    pub fn reachable(&self) -> &BTreeSet<NodeId> {
+        self.reachable.get_or_init(|| self.links.reachable(&self.own_id))
+    }
+
+    /// Iterates over the announcements of the nodes that are [reachable](Announcements::is_reachable), in id order.
+    pub fn iter_reachable(&self) -> impl Iterator<Item = &Announcement> {
+        let entries = self.latest.values().filter(|entry| entry.reachability == Reachability::Reachable);
+        entries.map(|entry| &entry.announcement)
     }
 
     /// Returns the live nodes whose disks are full.
@@ -381,7 +468,9 @@ impl Announcements {
                 expired.push(node.clone());
             }
         }
-        self.graph_version += expired.len() as u64;
+        if !expired.is_empty() {
+            self.begin_graph_version();
+        }
         expired
     }
 
@@ -402,6 +491,10 @@ impl Announcements {
 
     /// Returns a digest of all valid announcements. Two nodes with equal digests have no updates to exchange.
     pub fn digest(&self) -> u64 {
+        *self.digest.get_or_init(|| self.compute_digest())
+    }
+
+    fn compute_digest(&self) -> u64 {
         let mut digest = Xxh3::new();
         for announcement in self.iter() {
             let id = announcement.origin.as_str();
@@ -422,41 +515,74 @@ impl Announcements {
     }
 
     /// Returns the graph of links that both ends report in valid announcements.
-    pub fn graph(&self) -> Graph {
-        self.build_graph(|node| self.get(node))
-    }
-
-    fn build_graph<'a>(&self, lookup: impl Fn(&NodeId) -> Option<&'a Announcement>) -> Graph {
-        let reports =
-            |from: &NodeId, to: &NodeId| lookup(from).is_some_and(|announcement| announcement.links.contains(to));
-        let mut graph = Graph::default();
-        for announcement in self.latest.keys().filter_map(&lookup) {
-            for peer in announcement.links.iter().filter(|peer| reports(peer, &announcement.origin)) {
-                graph.insert(Link::between(&announcement.origin, peer));
-                if let Some(cost) = announcement.link_costs.get(peer) {
-                    graph.set_cost(peer, &announcement.origin, *cost);
+    pub fn graph(&self) -> Arc<Graph> {
+        let without_expired = || {
+            let mut graph = Arc::clone(&self.links);
+            for (node, entry) in &self.latest {
+                if entry.reachability == Reachability::Expired && graph.neighbors(node).next().is_some() {
+                    Arc::make_mut(&mut graph).remove_node(node);
                 }
             }
-        }
-        graph
+            graph
+        };
+        Arc::clone(self.valid_links.get_or_init(without_expired))
     }
 
-    /// Returns a counter that changes whenever the links of [`Announcements::graph`] may have changed.
+    /// Returns a counter that changes with [`Announcements::graph`] and its costs, and whenever a node has restarted.
     pub fn graph_version(&self) -> u64 {
         self.graph_version
     }
 
+    /// Returns when an announcement last changed the graph.
+    pub fn links_changed_at(&self) -> Moment {
+        self.links_changed_at
+    }
+
+    fn begin_graph_version(&mut self) {
+        self.graph_version += 1;
+        self.valid_links.take();
+        self.reachable.take();
+        self.digest.take();
+    }
+
     fn store(&mut self, announcement: Announcement, now: Moment) {
         let origin = announcement.origin.clone();
-        if self.get(&origin).is_none_or(|previous| previous.links != announcement.links) {
-            self.graph_version += 1;
+        let keeps_graph = self.get(&origin).is_some_and(|previous| {
+            previous.incarnation == announcement.incarnation
+                && previous.links == announcement.links
+                && previous.link_costs == announcement.link_costs
+        });
+        if !keeps_graph {
+            self.begin_graph_version();
+            self.replace_links(&announcement);
+            self.links_changed_at = now;
         }
         let reachability = if origin == self.own_id || self.is_reachable(&origin) {
             Reachability::Reachable
         } else {
             Reachability::UnreachableSince(now)
         };
+        self.digest.take();
         self.latest.insert(origin, StoredAnnouncement { announcement, reachability });
+    }
+
+    /// Gives the origin of `announcement` those of its links that the other ends report too.
+    fn replace_links(&mut self, announcement: &Announcement) {
+        let graph = Arc::make_mut(&mut self.links);
+        graph.remove_node(&announcement.origin);
+        for peer in announcement.links.iter().filter_map(|peer| self.latest.get(peer)).map(|entry| &entry.announcement)
+        {
+            if !peer.links.contains(&announcement.origin)
+                || !graph.insert(Link::between(&announcement.origin, &peer.origin))
+            {
+                continue;
+            }
+            for (callee, caller) in [(announcement, peer), (peer, announcement)] {
+                if let Some(cost) = callee.link_costs.get(&caller.origin) {
+                    graph.set_cost(&caller.origin, &callee.origin, *cost);
+                }
+            }
+        }
     }
 }
 

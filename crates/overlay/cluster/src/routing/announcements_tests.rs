@@ -82,6 +82,22 @@ fn accepts_only_higher_numbers() {
 }
 
 #[test]
+fn revision_replaces_only_the_report_and_keeps_the_digest() {
+    let mut database = new_database("A");
+    let mut receive = |sequence, revision, term| {
+        let sync = SyncReport { revision, term, ..SyncReport::default() };
+        let announcement = Announcement { sync, ..full_announcement("B", 1, sequence, partition_list(1)) };
+        let outcome = database.receive(announcement, Moment::START);
+        (outcome, database.get(&"B".into()).unwrap().sync.term, database.digest())
+    };
+    let (_, _, digest) = receive(5, 0, 10);
+    assert_eq!(receive(5, 2, 12), (ReceiveOutcome::Revised, 12, digest));
+    assert_eq!(receive(5, 1, 11), (ReceiveOutcome::Stale, 12, digest));
+    assert_eq!(receive(4, 9, 9), (ReceiveOutcome::Stale, 12, digest));
+    assert!(matches!(receive(6, 0, 13), (ReceiveOutcome::Fresh, 13, later) if later != digest));
+}
+
+#[test]
 fn distinguishes_own_announcements_from_impostors() {
     let mut database = new_database("A");
     assert_eq!(

@@ -73,7 +73,7 @@ impl Snapshot {
             };
             (node.clone(), view)
         });
-        Snapshot { nodes: nodes.collect(), graph: announcements.graph(), reader }
+        Snapshot { nodes: nodes.collect(), graph: Graph::clone(&announcements.graph()), reader }
     }
 
     fn is_up(&self, node: &NodeId) -> bool {

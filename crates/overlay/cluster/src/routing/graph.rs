@@ -4,7 +4,8 @@
 //!
 //! Invariant: the graph has no duplicate links and no self-loops.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use overlay_core::{Link, NodeId};
 
@@ -47,6 +48,30 @@ impl Graph {
         self.neighbors.entry(low.clone()).or_default().insert(high.clone())
     }
 
+    /// Removes all links of a node, with their costs.
+    pub fn remove_node(&mut self, node: &NodeId) {
+        self.costs.remove(node);
+        for neighbor in self.neighbors.remove(node).unwrap_or_default() {
+            if let Entry::Occupied(mut links) = self.neighbors.entry(neighbor.clone())
+                && links.get_mut().remove(node)
+                && links.get().is_empty()
+            {
+                links.remove();
+            }
+            if let Entry::Occupied(mut costs) = self.costs.entry(neighbor)
+                && costs.get_mut().remove(node).is_some()
+                && costs.get().is_empty()
+            {
+                costs.remove();
+            }
+        }
+    }
+
+    /// Returns the number of links.
+    pub fn link_count(&self) -> usize {
+        self.neighbors.values().map(BTreeSet::len).sum::<usize>() / 2
+    }
+
     /// Sets the cost of the responses that `callee` sends to `caller`.
     pub fn set_cost(&mut self, caller: &NodeId, callee: &NodeId, cost: LinkCost) {
         self.costs.entry(caller.clone()).or_default().insert(callee.clone(), cost);
@@ -64,26 +89,36 @@ impl Graph {
 
     /// Returns a copy of the graph without the `broken` links.
     pub fn without_links(&self, broken: &BTreeSet<Link>) -> Graph {
-        self.with_links(|link| !broken.contains(link))
+        if broken.is_empty() {
+            return self.clone();
+        }
+        Graph { costs: self.costs.clone(), ..self.links().filter(|link| !broken.contains(link)).collect() }
     }
 
     /// Returns the subgraph induced by the nodes that satisfy `is_up`.
     pub fn subgraph(&self, is_up: &dyn Fn(&NodeId) -> bool) -> Graph {
-        self.with_links(|link| is_up(link.ends().0) && is_up(link.ends().1))
-    }
-
-    fn with_links(&self, is_kept: impl FnMut(&Link) -> bool) -> Graph {
-        Graph { costs: self.costs.clone(), ..self.links().filter(is_kept).collect() }
+        let mut graph = self.clone();
+        self.neighbors.keys().filter(|node| !is_up(node)).for_each(|node| graph.remove_node(node));
+        graph
     }
 
     /// Returns all nodes that are reachable from `from`, including `from` itself.
     pub fn reachable(&self, from: &NodeId) -> BTreeSet<NodeId> {
-        let mut visited = BTreeSet::from([from.clone()]);
-        let mut to_visit = VecDeque::from([from]);
-        while let Some(node) = to_visit.pop_front() {
+        self.reachable_over(from, &|_, _| true).into_iter().cloned().collect()
+    }
+
+    /// Like [`Graph::reachable`], but goes from a node to a neighbor only if `may_pass` accepts the two.
+    pub fn reachable_over<'a>(
+        &'a self,
+        from: &'a NodeId,
+        may_pass: &dyn Fn(&NodeId, &NodeId) -> bool,
+    ) -> HashSet<&'a NodeId> {
+        let mut visited = HashSet::from([from]);
+        let mut to_visit = vec![from];
+        while let Some(node) = to_visit.pop() {
             for neighbor in self.neighbors(node) {
-                if visited.insert(neighbor.clone()) {
-                    to_visit.push_back(neighbor);
+                if may_pass(node, neighbor) && visited.insert(neighbor) {
+                    to_visit.push(neighbor);
                 }
             }
         }

@@ -14,14 +14,12 @@ use overlay_core::{Link, NodeId, Role, Team};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{MemberRole, Topology};
+use super::{MemberRole, Topology, rings};
 
+/// The maximum number of joined members.
+pub const MEMBERS_MAX: usize = 2000;
 /// The maximum number of entries. Beyond it, the oldest removal is discarded.
-const ENTRIES_MAX: usize = 1000;
-/// The number of *hubs*: the first nodes in the succession, to which every joined node has a link. With three hubs, the
-/// next Leader is already connected after two failures; further failures require adopted links. Each additional hub
-/// costs one link per joined node.
-const HUB_COUNT: usize = 3;
+const ENTRIES_MAX: usize = MEMBERS_MAX + 500;
 /// A bit set in the version of a removal, which makes it greater than any version derived from a clock.
 const REMOVAL_BIT: u64 = 1 << 62;
 
@@ -53,7 +51,7 @@ pub struct JoinedNode {
     pub team: Team,
     pub host: String,
     pub port: u16,
-    /// The node's neighbors other than the hubs (see `HUB_COUNT`).
+    /// The node's neighbors beyond those on the [`rings`]: the member through which it has joined, if it cannot dial the Leader.
     pub neighbors: Vec<NodeId>,
 }
 
@@ -151,34 +149,42 @@ impl JoinedNodes {
     /// Builds the topology from the configured topology and this table.
     ///
     /// Joined nodes follow the configured ones in the succession, oldest first, so that a join never changes the
-    /// Leader.
+    /// Leader. No link is added between two configured nodes.
     pub fn extend_topology(&self, configured: &Topology, version: u64) -> Topology {
-        let mut topology = Topology { version, ..configured.clone() };
-        if self.is_empty() {
-            return topology;
-        }
+        let mut members = configured.members.clone();
         // Of the configured nodes, only the founding node, which has the Leader role, can be removed through this
         // table.
-        topology.members.retain(|id, member| member.role != Role::Leader || !self.has_state(id, JoinState::Left));
-        let mut succession: Vec<NodeId> =
-            topology.succession().into_iter().filter(|id| self.member(id).is_none()).cloned().collect();
+        members.retain(|id, member| member.role != Role::Leader || !self.has_state(id, JoinState::Left));
+        let mut succession = configured.succession.clone();
+        succession.retain(|id| self.member(id).is_none());
         let mut joined_members: Vec<(&NodeId, &JoinedNode)> = self.members().collect();
         joined_members.sort_by_key(|(id, node)| (node.admitted_ms, *id));
         for (id, node) in &joined_members {
             let member = MemberRole { team: node.team.clone(), role: Role::Worker, holds_data: true };
-            topology.members.entry((*id).clone()).or_insert(member);
+            members.entry((*id).clone()).or_insert(member);
             succession.push((*id).clone());
         }
-        topology.succession = succession;
-        let hubs: Vec<NodeId> = topology.succession().into_iter().take(HUB_COUNT).cloned().collect();
+
+        let mut topology = Topology::new(version, members, configured.links.clone(), &succession);
+        let host_of = |id: &NodeId| self.get(id).map_or("", |node| node.host.as_str());
+        for link in rings::links(&topology.succession, host_of) {
+            let (low, high) = link.ends();
+            if self.member(low).is_some() || self.member(high).is_some() {
+                topology.links.insert(link);
+            }
+        }
         for (id, node) in joined_members {
-            for other in hubs.iter().chain(&node.neighbors) {
-                if other != id && topology.members.contains_key(other) {
-                    topology.links.insert(Link::between(id, other));
-                }
+            for other in node.neighbors.iter().filter(|other| topology.members.contains_key(*other)) {
+                topology.links.insert(Link::between(id, other));
             }
         }
         topology
+    }
+
+    /// Returns the entries that `earlier` lacks, or has in another version.
+    pub fn changes_since(&self, earlier: &JoinedNodes) -> JoinedNodes {
+        let changed = self.iter().filter(|(id, node)| earlier.get(id) != Some(node));
+        JoinedNodes(changed.map(|(id, node)| (id.clone(), node.clone())).collect())
     }
 }
 
@@ -197,7 +203,7 @@ mod tests {
 
     fn single_node_topology(id: &str) -> Topology {
         let member = MemberRole { team: "green".into(), role: Role::Leader, holds_data: true };
-        Topology { version: 0, members: [(id.into(), member)].into(), links: Graph::default(), succession: Vec::new() }
+        Topology::new(0, [(id.into(), member)].into(), Graph::default(), &[])
     }
 
     #[test]
@@ -244,7 +250,7 @@ mod tests {
             joined.update(id.into(), admitted_ms, node(admitted_ms, JoinState::Member));
         }
         let topology = joined.extend_topology(&configured, 3);
-        assert_eq!(join_ids(topology.succession(), " "), "first e d c b a");
+        assert_eq!(join_ids(&topology.succession, " "), "first e d c b a");
         let ids: Vec<&NodeId> = topology.members.keys().collect();
         for failed_nodes in ids.iter().flat_map(|first| ids.iter().map(move |other| [*first, *other])) {
             let live_nodes: Vec<&NodeId> = ids.iter().copied().filter(|id| !failed_nodes.contains(id)).collect();
@@ -255,7 +261,7 @@ mod tests {
             joined.update(id.into(), 9, node(admitted_ms, JoinState::Left));
         }
         let topology = joined.extend_topology(&configured, 4);
-        assert_eq!(join_ids(topology.succession(), " "), "e c b a");
+        assert_eq!(join_ids(&topology.succession, " "), "e c b a");
         assert_eq!(topology.links.links().count(), 6);
     }
 
@@ -263,6 +269,6 @@ mod tests {
     fn reads_the_table_of_version_0_1_0() {
         let json = r#"{"N2":{"number":7,"state":"member","team":"all","host":"h","port":9,"neighbors":["N1"]}}"#;
         let joined: JoinedNodes = serde_json::from_str(json).unwrap();
-        assert_eq!(join_ids(joined.extend_topology(&single_node_topology("N1"), 0).succession(), " "), "N1 N2");
+        assert_eq!(join_ids(&joined.extend_topology(&single_node_topology("N1"), 0).succession, " "), "N1 N2");
     }
 }

@@ -3,11 +3,13 @@
 //! Membership:
 //! - [`topology`]: the members, their roles and the links that should exist.
 //! - [`member_table`]: the nodes that joined at run time.
+//! - [`rings`]: the links that those nodes get.
 //! - [`succession`]: the order in which nodes take over as Leader.
 //!
 //! Link-state routing:
 //! - [`announcements`]: the latest state that each node has published.
 //! - [`graph`], [`cost`], [`path`]: the link graph, the costs of its links, and shortest paths.
+//! - [`tree`]: the paths from the Leader to all members.
 //! - [`adoption`]: temporary links for nodes that are cut off from the Leader.
 //!
 //! Partitions and queries:
@@ -29,9 +31,11 @@ pub mod live_load;
 pub mod member_table;
 pub mod path;
 pub mod placement;
+pub mod rings;
 pub mod succession;
 pub mod topology;
 pub mod trace;
+pub mod tree;
 
 pub use announcements::{Announcement, Announcements, Load, NodeState, ReceiveOutcome};
 pub use assignment::{Assignment, FailedPaths, ScanOrder, Snapshot};
@@ -44,3 +48,4 @@ pub use member_table::{JoinState, JoinedNode, JoinedNodes};
 pub use path::Path;
 pub use placement::{Placement, Replicas};
 pub use topology::{MemberRole, Topology};
+pub use tree::LeaderTree;

@@ -34,12 +34,12 @@ pub struct UnlinkedNodes {
 impl UnlinkedNodes {
     /// Updates the set from the link graph. An unreachable node is included only if one of its configured neighbors is
     /// reachable. Otherwise it may be healthy and merely cut off by another node's failure.
-    pub fn update(&mut self, topology: &Topology, own_id: &NodeId, announcements: &Announcements, now: Moment) {
+    pub fn update(&mut self, topology: &Topology, announcements: &Announcements, now: Moment) {
         if self.graph_version == announcements.graph_version() {
             return;
         }
         self.graph_version = announcements.graph_version();
-        let reachable = announcements.graph().reachable(own_id);
+        let reachable = announcements.reachable();
         let is_unlinked = |node: &NodeId| {
             !reachable.contains(node) && topology.links.neighbors(node).any(|neighbor| reachable.contains(neighbor))
         };
@@ -74,7 +74,7 @@ pub fn leader(
     failed_nodes: &BTreeSet<NodeId>,
     is_starting: bool,
 ) -> Option<(NodeId, u64)> {
-    let candidates = topology.succession().into_iter().filter_map(|node| {
+    let mut candidates = topology.succession.iter().filter_map(|node| {
         let latest = announcements.get_including_expired(node);
         let incarnation = match announcements.get(node) {
             _ if node == own_id => own_incarnation,
@@ -85,7 +85,8 @@ pub fn leader(
         };
         incarnation.map(|incarnation| (node.clone(), incarnation))
     });
-    candidates.min_by_key(|(node, _)| announcements.get(node).is_some_and(|announcement| announcement.is_disk_full))
+    let has_space = |(node, _): &(NodeId, u64)| announcements.get(node).is_none_or(|peer| !peer.is_disk_full);
+    candidates.clone().find(has_space).or_else(|| candidates.next())
 }
 
 #[cfg(test)]
@@ -103,7 +104,7 @@ mod tests {
     fn topology() -> Topology {
         let roles = [("A", Role::Worker), ("B", Role::TeamLeader), ("C", Role::Leader), ("D", Role::TeamLeader)];
         let member = |(id, role): (&str, Role)| (id.into(), MemberRole { team: "t".into(), role, holds_data: true });
-        Topology { version: 0, members: roles.map(member).into(), links: Graph::default(), succession: Vec::new() }
+        Topology::new(0, roles.map(member).into(), Graph::default(), &[])
     }
 
     fn announcement_from(node: &str, state: NodeState) -> Announcement {
@@ -155,9 +156,9 @@ mod tests {
     #[test]
     fn first_available_node_in_succession_leads() {
         let order = |listed_nodes: &[&str]| {
-            let succession = listed_nodes.iter().map(|id| NodeId::from(*id)).collect();
-            let topology = Topology { succession, ..topology() };
-            topology.succession().into_iter().map(NodeId::as_str).collect::<String>()
+            let listed: Vec<NodeId> = listed_nodes.iter().map(|id| NodeId::from(*id)).collect();
+            let topology = Topology::new(0, topology().members, Graph::default(), &listed);
+            topology.succession.iter().map(NodeId::as_str).collect::<String>()
         };
         assert_eq!([order(&[]), order(&["A", "D"]), order(&["C", "D"])], ["CBDA", "CADB", "CDBA"]);
         check("B C D", "", false, Some(3), "C 7");
@@ -190,7 +191,7 @@ mod tests {
                     _ => assert_eq!(announcements.receive(announcement, now), ReceiveOutcome::Fresh),
                 }
             }
-            unlinked.update(&topology, &"A".into(), &announcements, now);
+            unlinked.update(&topology, &announcements, now);
             unlinked.failed_nodes(&BTreeMap::new(), now).iter().map(NodeId::as_str).collect::<String>()
         };
         assert_eq!(failed_nodes_at(["B", "ACD", "BD", "BC"], 0), "");

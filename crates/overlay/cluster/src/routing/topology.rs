@@ -26,11 +26,22 @@ pub struct Topology {
     pub version: u64,
     pub members: BTreeMap<NodeId, MemberRole>,
     pub links: Graph,
-    /// The nodes that take over from the Leader ahead of all others, in order. May be empty.
+    /// All members, in order of [succession](super::succession).
     pub succession: Vec<NodeId>,
 }
 
 impl Topology {
+    /// Creates a topology whose succession has the Leader, the `listed` nodes, and then the rest by role and id.
+    pub fn new(version: u64, members: BTreeMap<NodeId, MemberRole>, links: Graph, listed: &[NodeId]) -> Topology {
+        let ranks: BTreeMap<&NodeId, usize> = listed.iter().zip(0..).collect();
+        let mut succession: Vec<NodeId> = members.keys().cloned().collect();
+        succession.sort_by_cached_key(|id| {
+            let role = members[id].role;
+            (role != Role::Leader, ranks.get(id).copied().unwrap_or(usize::MAX), role)
+        });
+        Topology { version, members, links, succession }
+    }
+
     /// Returns whether a link between the two nodes is configured.
     pub fn are_neighbors(&self, a: &NodeId, b: &NodeId) -> bool {
         self.links.contains(&Link::between(a, b))
@@ -39,15 +50,6 @@ impl Topology {
     /// Returns whether `node` is a member of `team`.
     pub fn is_in_team(&self, node: &NodeId, team: &Team) -> bool {
         self.members.get(node).is_some_and(|member| member.team == *team)
-    }
-
-    /// Returns the nodes in order of [succession](super::succession): the Leader, the explicitly listed nodes, and then
-    /// the rest by role and id.
-    pub fn succession(&self) -> Vec<&NodeId> {
-        let rank = |node: &NodeId| self.succession.iter().position(|listed| listed == node).unwrap_or(usize::MAX);
-        let mut nodes: Vec<(&NodeId, &MemberRole)> = self.members.iter().collect();
-        nodes.sort_by_key(|(node, member)| (member.role != Role::Leader, rank(node), member.role, *node));
-        nodes.into_iter().map(|(node, _)| node).collect()
     }
 
     /// Returns whether partitions are placed on `node`.

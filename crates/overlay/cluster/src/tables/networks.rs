@@ -6,6 +6,8 @@ use std::sync::Arc;
 
 use overlay_core::air_index::AirIndex;
 use overlay_core::network::{ADDED_TABLES_MAX, Network};
+use overlay_core::supporting;
+use serde_json::json;
 
 use super::catalog::{Proposal, TableCatalog};
 use super::entry::TableEntry;
@@ -38,6 +40,21 @@ impl Publication {
         self
     }
 
+    /// Returns everything in the catalog that decides which sites the page shows: the network's tables and declarations, and
+    /// the versions of its sites, flags and calibrations. Rows in a write-ahead log change it only once they are flushed.
+    pub fn inputs(&self, catalog: &TableCatalog) -> String {
+        let network = catalog.network_name(&self.table);
+        let mut inputs = Vec::new();
+        let mut names = Vec::from(supporting::KINDS.map(|kind| kind.table_name(&network)));
+        for name in catalog.network_of(&self.table).tables() {
+            let schema = catalog.current_version(name).map(|version| &version.schema);
+            inputs.push(json!((name, schema.map(|schema| &schema.declaration))));
+            names.extend(schema.and_then(|schema| schema.sites_table()).map(str::to_owned));
+        }
+        inputs.extend(names.iter().flat_map(|name| catalog.entries(name)).map(|entry| json!(entry.stamp)));
+        json!(inputs).to_string()
+    }
+
     /// Returns the index that a new or changed page of `table` gets.
     pub fn index_for(table: &str, catalog: &TableCatalog) -> AirIndex {
         match catalog.object::<Publication>(table) {
@@ -55,6 +72,12 @@ impl Proposal {
 }
 
 impl TableCatalog {
+    /// Returns whether the public pages have the same settings and [inputs](Publication::inputs) as in `other`.
+    pub fn has_same_pages(&self, other: &TableCatalog) -> bool {
+        let pages: Vec<Publication> = self.objects();
+        pages == other.objects::<Publication>() && pages.iter().all(|page| page.inputs(self) == page.inputs(other))
+    }
+
     /// Returns the network of which `table` is the only, the first or an added table.
     pub fn network_of(&self, table: &str) -> Network {
         Network::find(&self.objects::<Network>(), table).cloned().unwrap_or_else(|| Network::alone(table))

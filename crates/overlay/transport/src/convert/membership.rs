@@ -22,7 +22,7 @@ use super::{Wire, list_to_wire, message, representation, required};
 use crate::grpc_status::malformed;
 use crate::services::{
     AnnounceResponse, AnnouncementBatch, ForceOutcome, Hello, HelloResponse, JoinAcceptance, KeyRotation, LeaveOutcome,
-    LinkKind,
+    LinkKind, Offer,
 };
 use crate::wire;
 use crate::wire::column_stats::Kind;
@@ -34,8 +34,13 @@ message! {
     }
     checked by check_newest_incarnation
 }
-message! { AnnouncementBatch as wire::AnnounceRequest { from, incarnation, announcements, bases, entries, proposal } }
-message! { AnnounceResponse as wire::AnnounceReply { resend, nonce, load, digest } }
+message! {
+    AnnouncementBatch as wire::AnnounceRequest {
+        from, incarnation, announcements, bases, entries, proposal, members, offers,
+    }
+}
+message! { Offer as wire::Offer { origin, incarnation, sequence } }
+message! { AnnounceResponse as wire::AnnounceReply { resend, nonce, load, digest, state_digest } }
 message! { Load as wire::Load { active, queued, capacity, service_ms } checked by check_load }
 message! {
     Placement as wire::Placement {
@@ -158,6 +163,8 @@ fn announcement_to_wire(announcement: Announcement) -> wire::Announcement {
         vote: Some(announcement.sync.vote.into_wire()),
         poll: announcement.sync.poll.number,
         poll_unix_ms: announcement.sync.poll.unix_ms,
+        is_poll_flooded: announcement.sync.poll.is_flooded,
+        revision: announcement.sync.revision,
         earlier_lease_ms: announcement.sync.earlier_lease_ms,
     }
 }
@@ -225,12 +232,17 @@ fn announcement_from_wire(announcement: wire::Announcement) -> Result<Announceme
         placement: announcement.placement.map(Placement::from_wire).transpose()?.map(Arc::new),
         strategies: announcement.strategies.map(LeaderStrategies::from_wire).transpose()?.map(Arc::new),
         sync: SyncReport {
+            revision: announcement.revision,
             term: announcement.term,
             leader_term: announcement.leader_term,
             lists_digest: announcement.lists_digest,
             down: Wire::from_wire(announcement.down)?,
             vote: announcement.vote.map(Wire::from_wire).transpose()?.unwrap_or_default(),
-            poll: Poll { number: announcement.poll, unix_ms: announcement.poll_unix_ms },
+            poll: Poll {
+                number: announcement.poll,
+                unix_ms: announcement.poll_unix_ms,
+                is_flooded: announcement.is_poll_flooded,
+            },
             earlier_lease_ms: announcement.earlier_lease_ms,
         },
     })

@@ -206,7 +206,8 @@ impl Wire<wire::SharedStateUpdate> for SharedStateUpdate {
             stamps: self.catalog.stamps.into_wire(),
             wanted_proposal: self.wanted_proposal.into_wire(),
             lists: self.list_versions.into_wire(),
-            joined: self.joined_nodes.iter().map(joined_to_wire).collect(),
+            members_digest: self.members_digest,
+            joined: self.joined_nodes.into_wire(),
             entries: self.entries.into_wire(),
             proposal: self.proposal.into_wire(),
             inventories: self.inventories.into_wire(),
@@ -216,11 +217,6 @@ impl Wire<wire::SharedStateUpdate> for SharedStateUpdate {
     }
 
     fn from_wire(update: wire::SharedStateUpdate) -> Result<SharedStateUpdate, Failure> {
-        let mut joined_nodes = JoinedNodes::default();
-        for node in update.joined {
-            let (id, node) = joined_from_wire(node)?;
-            joined_nodes.merge(id, node);
-        }
         let stamps = Wire::from_wire(update.stamps)?;
         Ok(SharedStateUpdate {
             tokens_digest: update.tokens_digest,
@@ -228,13 +224,23 @@ impl Wire<wire::SharedStateUpdate> for SharedStateUpdate {
             catalog: CatalogSummary { stamps },
             wanted_proposal: Wire::from_wire(update.wanted_proposal)?,
             list_versions: Wire::from_wire(update.lists)?,
-            joined_nodes,
+            members_digest: update.members_digest,
+            joined_nodes: Wire::from_wire(update.joined)?,
             entries: Wire::from_wire(update.entries)?,
             proposal: Wire::from_wire(update.proposal)?,
             inventories: Wire::from_wire(update.inventories)?,
         })
     }
 }
+
+representation!(JoinedNodes as Vec<wire::JoinedNode>, |nodes| nodes.iter().map(joined_to_wire).collect(), |entries| {
+    let mut nodes = JoinedNodes::default();
+    for entry in entries {
+        let (id, node) = joined_from_wire(entry)?;
+        nodes.merge(id, node);
+    }
+    Ok(nodes)
+});
 
 const JOIN_STATES: [JoinState; 4] = [JoinState::Member, JoinState::Leaving, JoinState::Left, JoinState::Configured];
 

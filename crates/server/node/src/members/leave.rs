@@ -126,8 +126,12 @@ impl DepartureManager {
             }
             let pending_count = self.count_unconfirmed(&required, &replicas_per_team).await;
             // A member may know of a write that has not reached this Leader.
-            let is_synchronized = membership.peer_agreement().iter().all(|(_, is_same)| *is_same)
-                && (!is_running || membership.is_alive(id));
+            let has_agreed = match membership.write_mode() {
+                WriteMode::Available => membership.peer_agreement().iter().all(|(_, is_same)| *is_same),
+                // Changes do not wait for a slow member, so it may never have the latest.
+                WriteMode::Majority => pending_count == 0 && membership.wait_until_everywhere().await.is_ok(),
+            };
+            let is_synchronized = has_agreed && (!is_running || membership.is_alive(id));
             // The Leader replaces the logs of a leaving member by itself.
             let has_log = membership.catalog().current().logs().iter().any(|(_, log)| log.nodes.contains(id));
             if pending_count == 0 && is_synchronized && !has_log && self.leaving_version(id) == leaving_version {
@@ -155,7 +159,7 @@ impl DepartureManager {
             .await?;
         };
         self.node.ensure_writable("members are added and removed").await?;
-        if membership.write_mode() == WriteMode::Majority && membership.is_voter(id) {
+        if membership.write_mode() == WriteMode::Majority && membership.voters().contains(id) {
             let message =
                 format!("without {id}, the reachable members would be no majority; start or remove the others first");
             return Err(self.node.fail(Reason::NotReplicated, message));

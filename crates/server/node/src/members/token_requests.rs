@@ -95,5 +95,5 @@ pub(super) async fn ensure_not_replaced(node: &NodeContext) -> Result<(), Failur
 /// Applies a change and waits until a quorum has stored it and every reachable member has it.
 pub(super) async fn replicate(node: &NodeContext, tokens: Vec<AccessToken>) -> Result<(), Failure> {
     node.membership.tokens().merge(tokens);
-    node.membership.wait_until_durable().await.map(drop)
+    node.membership.wait_until_everywhere().await
 }

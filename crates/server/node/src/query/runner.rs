@@ -47,7 +47,6 @@ use overlay_scheduler::guarded_state::GuardedState;
 use overlay_scheduler::meter::Meter;
 use overlay_transport::cluster_key::ClusterKey;
 use tokio::runtime::Handle;
-use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
 use super::core_monitor::CoreMonitor;
@@ -87,8 +86,6 @@ pub struct QueryRunner {
     /// The directory to which sorts and groupings spill.
     pub operator_spill: Arc<SpillDirectory>,
     pub memory: MemoryMonitor,
-    /// Notified when a query starts, so that an idle node resumes its frequent checks.
-    pub has_started: Notify,
     pub(crate) cache: Option<Arc<HostCache>>,
     /// Executes the statements that write. It needs `billing`, so it is created later.
     pub(crate) tables: OnceLock<Arc<TableApi>>,
@@ -123,7 +120,7 @@ impl QueryRunner {
                 return;
             };
             self.cores.record_query_start();
-            self.has_started.notify_one();
+            self.node.has_started.notify_one();
             let runner = Arc::clone(self);
             let spec = self.registry().spec(id);
             let is_sql_query =
@@ -401,10 +398,10 @@ impl QueryRunner {
         }
     }
 
-    /// Returns whether this node has no work, and no other member that could give it some.
-    pub fn is_idle_and_alone(&self) -> bool {
+    /// Returns whether this node has no query, scan or job.
+    pub fn has_no_work(&self) -> bool {
         let has_queries = self.registry().load() != (0, 0);
-        !has_queries && self.pool().load() == (0, 0) && self.node.membership.is_alone()
+        !has_queries && self.pool().load() == (0, 0) && self.node.running_scans.load(Ordering::Relaxed) == 0
     }
 
     /// Expires overdue queries and results. Must be called several times per second.

@@ -131,6 +131,7 @@ impl Foundation {
             address: port.address.clone(),
             fingerprint,
             forwarded_calls: Arc::default(),
+            has_started: Default::default(),
             running_scans: AtomicUsize::new(0),
             scan_times: Mutex::default(),
             scan_log_budget: Mutex::new(LogBudget::for_scans()),

@@ -39,7 +39,7 @@ use crate::write::queues::Queues;
 
 /// The interval between checks for overdue queries.
 const EXPIRE_INTERVAL: Duration = Duration::from_millis(100);
-/// The same on a single node without work, which would otherwise spend most of its CPU time on waking up.
+/// The same on a node without work, which would otherwise spend most of its CPU time on waking up.
 const IDLE_EXPIRE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Builds the query runner, with its threads and spill directories.
@@ -123,7 +123,6 @@ pub fn runner(
         cores,
         billing,
         cache,
-        has_started: Default::default(),
         tables: Default::default(),
     };
     node.membership.set_strategies(runner.own_strategies());
@@ -164,10 +163,11 @@ pub fn spawn_tasks(tasks: &mut Tasks, runner: &Arc<QueryRunner>, limiter: Arc<Co
             maintainer.maintain_cache();
             maintainer.node.report_omitted_lines(false);
             // The readers of the host cache rely on frequent confirmations of its version.
-            if maintainer.cache.is_none() && maintainer.is_idle_and_alone() {
+            let has_readers = maintainer.cache.is_some() && maintainer.node.membership.is_leader();
+            if !has_readers && maintainer.has_no_work() {
                 tokio::select! {
                     biased;
-                    () = maintainer.has_started.notified() => {}
+                    () = maintainer.node.has_started.notified() => {}
                     _ = idle_ticks.tick() => {}
                 }
             }

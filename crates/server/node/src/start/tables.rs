@@ -72,7 +72,7 @@ impl Tables {
             extension,
         ));
         let reconciler = Arc::new(Reconciler::new(Arc::clone(&writer)));
-        let api = Arc::new(TableApi::new(Arc::clone(&writer), Arc::clone(&reconciler)));
+        let api = Arc::new(TableApi::new(Arc::clone(&writer), Arc::clone(&reconciler), links.dialer.clone()));
         runner.tables.get_or_init(|| Arc::clone(&api));
         let loader = runner.planner.create_loader(Arc::clone(&writer));
         let live = Arc::new(LiveTables::new(loader, Arc::clone(&reconciler), Arc::clone(&runner.planner.tails)));

@@ -1,6 +1,6 @@
 //! Determines the time by which rows expire. `overlay_cluster::tables::expiry` has the rules.
 //!
-//! Rows are dropped or rejected only by a time that a majority of the members has confirmed, and that the time since the
+//! Rows are dropped or rejected only by a time that a majority of the voters has confirmed, and that the time since the
 //! table's last pass of expiry makes plausible.
 
 use std::collections::BTreeMap;

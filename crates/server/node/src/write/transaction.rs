@@ -7,7 +7,8 @@
 //!    partitions, and waits until their replica nodes have stored them.
 //! 4. It locks the catalog, validates the plan against its latest state, and proposes the change, which is committed once
 //!    a quorum has stored the proposal.
-//! 5. It acknowledges the change once a quorum has stored the commit, and all reachable members have it.
+//! 5. It acknowledges the change once a quorum has stored the commit. If it affects a public page, all reachable members must
+//!    have it.
 //!
 //! Steps 2 and 3 take time in proportion to the rows, so other tables commit meanwhile. Step 4 therefore checks the token,
 //! the limits and the other tables again, and that neither another Leader nor a rename has changed this one.
@@ -304,7 +305,8 @@ impl<'a> Transaction<'a> {
             Box::pin(propose_batch(writer, batch)).await;
         }
         let Some((catalog, author)) = change.check(writer).await? else {
-            return acknowledge(membership, change.id, None).await;
+            drop(catalog_lock);
+            return outcome_of(writer, change.id).await;
         };
         self.check_plan(plan, &catalog)?;
         let mut proposal = propose(&catalog, &author)?;
@@ -320,7 +322,7 @@ impl<'a> Transaction<'a> {
         membership.wait_until_durable().await?;
         let committed = acknowledge(membership, change.id, Some(&proposal)).await?;
         drop(catalog_lock);
-        remove_dropped_uploads(writer, &proposal, &catalog, &committed.catalog);
+        finish(writer, &proposal, &catalog, &committed.catalog).await?;
         Ok(committed)
     }
 
@@ -370,7 +372,7 @@ impl<'a> Transaction<'a> {
         membership.wait_until_durable().await?;
         let committed = acknowledge(membership, change.id, Some(&member.proposal)).await?;
         drop(catalog_lock);
-        remove_dropped_uploads(writer, &member.proposal, &catalog, &committed.catalog);
+        finish(writer, &member.proposal, &catalog, &committed.catalog).await?;
         Ok(Some(committed))
     }
 
@@ -397,9 +399,11 @@ pub async fn add_site_edits(writer: &TableWriter, network: &str, rows: RecordBat
     transaction.catalog().check_not_view(&name)?;
     if let Some(write) = add_rows(&transaction.workspace, SITE_EDITS, &name, transaction.version()?, vec![rows]).await?
     {
-        transaction.commit(Plan::adding_rows(&name, write)).await?;
+        return transaction.commit(Plan::adding_rows(&name, write)).await.map(drop);
     }
-    Ok(())
+    // An earlier attempt may have stored the rows without reaching every member.
+    drop(transaction);
+    writer.node.membership.wait_until_everywhere().await
 }
 
 /// Proposes a batch if it is still valid, and tells its members. The caller holds the lock of the catalog.
@@ -451,6 +455,17 @@ fn start_deciding(writer: &TableWriter, mut proposal: Proposal) -> Result<(), Fa
     Err(writer.node.fail(Reason::NotSynchronized, message))
 }
 
+/// Completes a commit without the lock of the catalog. A site is private only once no member's page shows it.
+async fn finish(
+    writer: &TableWriter,
+    proposal: &Proposal,
+    before: &TableCatalog,
+    after: &TableCatalog,
+) -> Result<(), Failure> {
+    remove_dropped_uploads(writer, proposal, before, after);
+    if after.has_same_pages(before) { Ok(()) } else { writer.node.membership.wait_until_everywhere().await }
+}
+
 /// Deletes the uploads that only the catalog `before` the commit of `proposal` refers to.
 fn remove_dropped_uploads(writer: &TableWriter, proposal: &Proposal, before: &TableCatalog, after: &TableCatalog) {
     let uploads = &writer.transfers.uploads;
@@ -481,8 +496,12 @@ fn check_retained(writer: &TableWriter, partitions: &BTreeSet<PartitionId>) -> R
 
 /// Returns the outcome of a change that an earlier attempt has committed, once that may be acknowledged.
 pub async fn outcome_of(writer: &TableWriter, change: ChangeId) -> Result<Committed, Failure> {
-    let _catalog_lock = writer.locks.lock_catalog().await;
-    acknowledge(&writer.node.membership, change, None).await
+    let catalog_lock = writer.locks.lock_catalog().await;
+    let committed = acknowledge(&writer.node.membership, change, None).await?;
+    drop(catalog_lock);
+    // The catalog before the change is unknown, so it may have affected a page.
+    writer.node.membership.wait_until_everywhere().await?;
+    Ok(committed)
 }
 
 /// Checks that a change is committed and durable. One without a receipt is recognised by its `proposal`.

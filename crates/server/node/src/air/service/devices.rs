@@ -39,7 +39,7 @@ use crate::air::write::instruments::InstrumentCache;
 use crate::members::token_requests;
 use crate::services::objects::checks::{TEXT_BYTES_MAX, check_length, check_reach, invalid, require};
 use crate::write::check_table_name;
-use crate::write::entry::objects::update_object;
+use crate::write::entry::objects::update_everywhere;
 use crate::write::permissions::check_token;
 use crate::write::writer::TableWriter;
 
@@ -395,7 +395,8 @@ impl DeviceManager {
     where
         T: Object + Clone + PartialEq + Send + Sync,
     {
-        update_object::<T>(&self.writer, name, self.writer.new_change_id()?, caller, |_, _| Ok(object.clone())).await
+        update_everywhere::<T>(&self.writer, name, self.writer.new_change_id()?, caller, |_, _| Ok(object.clone()))
+            .await
     }
 
     fn valid_tokens(&self) -> Vec<AccessToken> {

@@ -26,7 +26,7 @@ use crate::air::write::networks::add_table;
 use crate::air::write::stored_instruments::StoredInstruments;
 use crate::services::objects::checks::invalid;
 use crate::write::check_table_name;
-use crate::write::entry::objects::update_object;
+use crate::write::entry::objects::update_everywhere;
 use crate::write::writer::TableWriter;
 
 /// Ends the name of a *companion*: the table for the devices of one that cannot take their readings.
@@ -303,7 +303,8 @@ impl TableInstruments<'_> {
     async fn store(&self, stored: StoredInstruments) -> Result<(), Failure> {
         let object = (stored != StoredInstruments::default()).then_some(stored);
         let name = StoredInstruments::name(self.table);
-        update_object(self.writer, &name, self.writer.new_change_id()?, self.caller, |_, _| Ok(object.clone())).await
+        update_everywhere(self.writer, &name, self.writer.new_change_id()?, self.caller, |_, _| Ok(object.clone()))
+            .await
     }
 }
 

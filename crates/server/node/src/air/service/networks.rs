@@ -22,7 +22,7 @@ use super::objects::AirManager;
 use crate::air::write::networks::Addition;
 use crate::services::objects::checks::{check_length, invalid, require};
 use crate::write::entry::importer::leader_client;
-use crate::write::entry::objects::update_object;
+use crate::write::entry::objects::update_everywhere;
 
 /// The client under which the queries are logged.
 const CLIENT: &str = "networks";
@@ -66,7 +66,7 @@ impl AirManager {
         if catalog.is_added(network, table) {
             self.copy_rules(&catalog, network, table, caller).await?;
         }
-        let update = update_object(&self.writer, network, change, caller, |_: Option<Network>, catalog| {
+        let update = update_everywhere(&self.writer, network, change, caller, |_: Option<Network>, catalog| {
             catalog.network_without(network, table).map_err(Failure::from)
         });
         update.await
@@ -96,7 +96,7 @@ impl AirManager {
             check_length("the file of limits", csv, LIMITS_BYTES_MAX)?;
             limits::parse(csv).map_err(|error| invalid(format!("invalid limits: {error}")))?;
         }
-        let update = update_object(&self.writer, &name, change, caller, |stored: Option<Network>, catalog| {
+        let update = update_everywhere(&self.writer, &name, change, caller, |stored: Option<Network>, catalog| {
             let mut network = stored.unwrap_or_else(|| Network::alone(&name));
             let chosen_before = network.rules.chosen;
             match rules.clone() {

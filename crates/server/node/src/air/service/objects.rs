@@ -22,7 +22,7 @@ use super::alerts::Alerts;
 use super::devices::DeviceManager;
 use crate::notify::channels::{check_destination, web_origin};
 use crate::services::objects::checks::{TEXT_BYTES_MAX, check_length, check_name, check_reach, invalid, require};
-use crate::write::entry::objects::update_object;
+use crate::write::entry::objects::{update_everywhere, update_object};
 use crate::write::writer::TableWriter;
 
 const ALERTS_MAX: usize = 50;
@@ -243,18 +243,19 @@ impl AirManager {
             new.embedders = new.embedders.iter().map(|origin| embedder(origin)).collect::<Result<_, _>>()?;
             new.salt = self.writer.node.new_query_id()?.to_string();
         }
-        let update = update_object(&self.writer, table, change, caller, |existing: Option<Publication>, catalog| {
-            if new.is_some() {
-                catalog.check_not_added(table)?;
-            }
-            let index = Publication::index_for(table, catalog);
-            match (existing, new.clone().map(|page| Publication { index, ..page })) {
-                (None, None) => Err(invalid(format!("table {table} is not published; see `overlay publish`"))),
-                // Links to a site stay valid.
-                (Some(existing), Some(new)) => Ok(Some(Publication { salt: existing.salt, ..new })),
-                (_, new) => Ok(new),
-            }
-        });
+        let update =
+            update_everywhere(&self.writer, table, change, caller, |existing: Option<Publication>, catalog| {
+                if new.is_some() {
+                    catalog.check_not_added(table)?;
+                }
+                let index = Publication::index_for(table, catalog);
+                match (existing, new.clone().map(|page| Publication { index, ..page })) {
+                    (None, None) => Err(invalid(format!("table {table} is not published; see `overlay publish`"))),
+                    // Links to a site stay valid.
+                    (Some(existing), Some(new)) => Ok(Some(Publication { salt: existing.salt, ..new })),
+                    (_, new) => Ok(new),
+                }
+            });
         update.await
     }
 

@@ -9,6 +9,19 @@ use crate::write::adoption::Target;
 use crate::write::transaction::{Change, Plan, Transaction, outcome_of};
 use crate::write::writer::TableWriter;
 
+/// Like [`update_object`], for an object that followers use too. Returns once every reachable member has it, even if an earlier
+/// attempt has made the change.
+pub async fn update_everywhere<T: Object + Clone + PartialEq>(
+    writer: &TableWriter,
+    name: &str,
+    id: ChangeId,
+    caller: &Principal,
+    update: impl Fn(Option<T>, &TableCatalog) -> Result<Option<T>, Failure> + Send + Sync,
+) -> Result<(), Failure> {
+    update_object(writer, name, id, caller, update).await?;
+    writer.node.membership.wait_until_everywhere().await
+}
+
 /// Replaces an object by the result of `update`, atomically. `None` stands for an object that does not exist.
 pub async fn update_object<T: Object + Clone + PartialEq>(
     writer: &TableWriter,

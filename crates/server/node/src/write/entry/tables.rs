@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use futures::future::join_all;
+use overlay_cluster::consensus::WriteMode;
 use overlay_cluster::tables::names::is_object_name;
 use overlay_cluster::tables::{ChangeId, ChangeKind, Origin, TableCatalog, TableEntry};
 use overlay_cluster::tokens::AccessRole;
@@ -16,6 +17,8 @@ use overlay_core::lengths::to_u32;
 use overlay_core::{Date, DateRange, PartitionId};
 use overlay_membership::AGREEMENT_TIMEOUT;
 use overlay_membership::context::CONFIRMATION_TIMEOUT;
+use overlay_rpc::dialer::Dialer;
+use overlay_rpc::link_tasks::reconcile_shared_state;
 use overlay_transport::principal::Principal;
 use overlay_transport::services::{ReplicaStream, TableEdit, TableService, TableWrite, UploadFragment, WriteOutcome};
 use tokio::time::Instant;
@@ -43,6 +46,7 @@ pub struct TableApi {
     pub(super) writer: Arc<TableWriter>,
     pub(super) reconciler: Arc<Reconciler>,
     proofs: UploadProofs,
+    dialer: Dialer,
 }
 
 impl TableService for TableApi {
@@ -61,6 +65,7 @@ impl TableService for TableApi {
             let node = &self.writer.node;
             let membership = &node.membership;
             membership.wait_until_synchronized(AGREEMENT_TIMEOUT).await?;
+            self.catch_up().await?;
             let tables = membership.catalog().current();
             let snapshot = membership.catalog().snapshot();
             let author = configuration_author(node);
@@ -188,8 +193,20 @@ impl TableService for TableApi {
 }
 
 impl TableApi {
-    pub fn new(writer: Arc<TableWriter>, reconciler: Arc<Reconciler>) -> TableApi {
-        TableApi { writer, reconciler, proofs: UploadProofs::default() }
+    pub fn new(writer: Arc<TableWriter>, reconciler: Arc<Reconciler>, dialer: Dialer) -> TableApi {
+        TableApi { writer, reconciler, proofs: UploadProofs::default(), dialer }
+    }
+
+    /// Fetches the Leader's catalog, because a change is acknowledged before every follower has it.
+    async fn catch_up(&self) -> Result<(), Failure> {
+        let node = &self.writer.node;
+        let leader = node.membership.leader().id;
+        if leader == *node.me() || node.membership.write_mode() == WriteMode::Available {
+            return Ok(());
+        }
+        reconcile_shared_state(&node.membership, &self.dialer.member(&leader)).await.map_err(|failure| {
+            node.fail(Reason::NotSynchronized, format!("cannot fetch the catalog of {leader}: {}", failure.message))
+        })
     }
 
     /// Moves the rows in the logs of the caller's tables into partitions. Tries all of them, even if one fails.
@@ -308,6 +325,11 @@ impl TableApi {
             TableEdit::Retain(_) => writer.queues.pause(name).await.ok(),
             _ => None,
         };
+        if matches!(edit, TableEdit::Purge) {
+            // A member deletes a file at once only if it has seen the version that had it.
+            writer.node.ensure_writable(WRITE_OPERATION).await?;
+            writer.node.membership.wait_until_everywhere().await?;
+        }
         let change = Change { pause: pause.as_ref(), ..Change::requested(id, caller, name, target_of(edit)) };
         let Some(transaction) = Transaction::begin(writer, change).await? else { return outcome_of(writer, id).await };
         let before = transaction.catalog().entries(name).to_vec();

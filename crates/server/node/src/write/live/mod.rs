@@ -365,12 +365,12 @@ impl LiveTables {
             let mut unlisted_since = Default::default();
             let mut next_deletion_at = Instant::now();
             let mut last_catalog = membership.catalog().current();
-            let mut last_roles = (false, Vec::new(), Vec::new());
+            let mut last_roles = None;
             loop {
                 checks.tick().await;
                 let catalog = membership.catalog().current();
                 let placement = membership.placement();
-                let roles = (membership.is_leader(), placement.log_candidates(), placement.log_nodes());
+                let roles = membership.is_leader().then(|| (placement.log_candidates(), placement.log_nodes()));
                 if !Arc::ptr_eq(&catalog, &last_catalog) || roles != last_roles {
                     last_catalog = Arc::clone(&catalog);
                     last_roles = roles;

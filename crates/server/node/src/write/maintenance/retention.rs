@@ -1,6 +1,6 @@
 //! Applies the retention periods of tables on the Leader. `overlay_cluster::tables::expiry` has the rules.
 //!
-//! Rows are dropped only by a time that a majority of the members has confirmed. This node's clock only decides when to
+//! Rows are dropped only by a time that a majority of the voters has confirmed. This node's clock only decides when to
 //! ask them.
 
 use std::collections::BTreeSet;

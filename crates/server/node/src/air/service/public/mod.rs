@@ -22,18 +22,17 @@ use futures::future::BoxFuture;
 use overlay_air_quality::monitoring::{self, public_sites};
 use overlay_cluster::publications::{PUBLIC_TEAM, Publication};
 use overlay_cluster::tables::TableCatalog;
+use overlay_core::TableSchema;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::api::request::{QueryKind, QuerySpec};
 use overlay_core::api::response::Footer;
 use overlay_core::api::table_scope::TableScope;
-use overlay_core::{TableSchema, supporting};
 use overlay_frontend::air::public::{CachedBody, Period, PublicPages, not_published};
 use overlay_frontend::json_rows;
 use overlay_membership::context::NodeContext;
 use overlay_transport::services::ClientService;
 use parking_lot::Mutex;
-use serde_json::json;
 use tokio::time::Instant;
 
 use self::hours::Hours;
@@ -227,26 +226,9 @@ impl Page {
         tables
     }
 
-    /// Returns a digest of the network's tables and declarations, and of the versions of its sites, flags and
-    /// calibrations. Rows in a write-ahead log change it only once they are flushed.
+    /// Returns a digest of [`Publication::inputs`].
     fn version(&self) -> Version {
-        let catalog = self.node.membership.catalog().current();
-        let network = catalog.network_name(&self.settings.table);
-        let mut hasher = blake3::Hasher::new();
-        let mut names = Vec::from(supporting::KINDS.map(|kind| kind.table_name(&network)));
-        for (name, schema) in self.tables(&catalog) {
-            hasher.update(name.as_bytes());
-            if let Some(schema) = schema {
-                hasher.update(json!(schema.declaration).to_string().as_bytes());
-                names.extend(schema.sites_table().map(str::to_owned));
-            }
-        }
-        for name in &names {
-            for entry in catalog.entries(name) {
-                hasher.update(json!(entry.stamp).to_string().as_bytes());
-            }
-        }
-        hasher.finalize()
+        blake3::hash(self.settings.inputs(&self.node.membership.catalog().current()).as_bytes())
     }
 
     async fn compute_list(self: Arc<Self>) -> Result<(SiteList, Duration), Failure> {
