@@ -7,10 +7,11 @@ use std::time::{Duration, Instant};
 use overlay_client::Client;
 use overlay_cluster::tables::describe_gap;
 use overlay_core::api::status::{MemberStatus, NodeStatus};
+use overlay_core::ids::join_ids;
 use overlay_core::plural::plural;
 use overlay_core::{Date, DateRange, NodeId, Role, date_summary};
-use overlay_output::snapshot::{CLEAR_SCREEN, render_nodes, render_tables_and_queries, render_teams};
-use overlay_output::table::{TextTable, format_count};
+use overlay_output::snapshot::{CLEAR_SCREEN, render_nodes, render_tables_and_queries, render_teams, summarize_states};
+use overlay_output::table::{NODES_LISTED_MAX, TextTable, abbreviate, format_count};
 use overlay_output::unassigned_days;
 use overlay_runtime::state_dir;
 
@@ -121,8 +122,26 @@ fn format_links(member: &MemberStatus) -> String {
     member.links.iter().map(name).collect::<Vec<_>>().join(" ")
 }
 
-/// Renders the table of nodes and the summary lines below it.
-pub fn render(status: &NodeStatus, target: Option<&Target>) -> String {
+/// Returns whether the cluster has too many members to list them.
+pub fn is_large(status: &NodeStatus) -> bool {
+    status.members.len() > NODES_LISTED_MAX
+}
+
+/// Counts the healthy members, and names the others.
+pub fn summarize_members(status: &NodeStatus) -> String {
+    let states = status.members.iter().map(|member| match member.state.as_str() {
+        "ready" if member.liveness == "suspect" => (&member.process_id, "suspect"),
+        "ready" if member.is_disk_full => (&member.process_id, "with a full disk"),
+        state => (&member.process_id, state),
+    });
+    summarize_states(states)
+}
+
+fn render_members(status: &NodeStatus, target: Option<&Target>) -> String {
+    if is_large(status) {
+        let summary = summarize_members(status);
+        return format!("{summary}Leader: {}; `overlay inspect peers` lists all nodes\n", status.leader);
+    }
     let mut table =
         TextTable::new(&["id", "role", "team", "address", "state", ">partitions", ">rows", "links", ">pid"]);
     for member in &status.members {
@@ -143,7 +162,23 @@ pub fn render(status: &NodeStatus, target: Option<&Target>) -> String {
         ]);
     }
     table.omit_cluster_columns(status.is_single_node());
-    let mut text = table.render();
+    table.render()
+}
+
+/// Renders a line with the voters, unless all members vote.
+fn render_voters(status: &NodeStatus) -> String {
+    let voters = Vec::from_iter(status.members.iter().filter(|member| member.is_voter));
+    // An older release reports no voters.
+    if voters.is_empty() || voters.len() == status.members.len() {
+        return String::new();
+    }
+    format!("Voters: {}\n", join_ids(voters.iter().map(|member| &member.process_id), ", "))
+}
+
+/// Renders the nodes and the summary lines below them.
+pub fn render(status: &NodeStatus, target: Option<&Target>) -> String {
+    let mut text = render_members(status, target);
+    text.push_str(&render_voters(status));
     let current = status.partitions.iter().filter(|partition| !partition.is_history() && !partition.is_log_gap());
     // The sides of a conflict have no total, and an older release reports none at all.
     let without_total = current.clone().filter(|partition| !status.table_rows.contains_key(&partition.table));
@@ -208,7 +243,7 @@ fn render_missing_partitions(status: &NodeStatus) -> String {
         let history = if last_replica_nodes.is_empty() {
             "never stored".to_owned()
         } else {
-            format!("last stored on {}", overlay_core::ids::join_ids(*last_replica_nodes, " "))
+            format!("last stored on {}", join_ids(*last_replica_nodes, " "))
         };
         let count = plural(format_count(dates.len() as u64), "partition");
         let parse = |label: &&str| {
@@ -240,6 +275,10 @@ fn render_on_disk_partitions(status: &NodeStatus) -> String {
     for node in current.flat_map(|partition| &partition.on_disk) {
         *counts_by_node.entry(node).or_default() += 1;
     }
+    if counts_by_node.len() > NODES_LISTED_MAX {
+        let nodes = abbreviate(&Vec::from_iter(counts_by_node.keys()));
+        return format!("{nodes} read partitions from disk: limits.data_bytes_max is reached, or they are loading\n");
+    }
     let format_line = |(node, count)| {
         format!(
             "{node} reads {count} of its partitions from disk: limits.data_bytes_max is reached, or it is still loading\n"
@@ -248,7 +287,7 @@ fn render_on_disk_partitions(status: &NodeStatus) -> String {
     counts_by_node.into_iter().map(format_line).collect()
 }
 
-/// Renders one line per host, if there are several.
+/// Renders one line per host, if there are several but not too many.
 fn render_hosts(status: &NodeStatus) -> String {
     let mut hosts: BTreeMap<&str, Vec<&MemberStatus>> = BTreeMap::new();
     for member in &status.members {
@@ -256,13 +295,41 @@ fn render_hosts(status: &NodeStatus) -> String {
         let Some((host, _)) = member.address.rsplit_once(':') else { continue };
         hosts.entry(host).or_default().push(member);
     }
-    if hosts.len() < 2 {
+    if hosts.len() < 2 || hosts.len() > NODES_LISTED_MAX {
         return String::new();
     }
     let format_line = |(host, members): (&str, Vec<&MemberStatus>)| {
-        let ids = members.iter().map(|member| member.process_id.as_str()).collect::<Vec<_>>().join(" ");
+        let ids = Vec::from_iter(members.iter().map(|member| member.process_id.as_str()));
+        let ids = if is_large(status) { abbreviate(&ids) } else { ids.join(" ") };
         let ready_count = members.iter().filter(|member| member.state == "ready").count();
         format!("host {host}: {ids}; {ready_count} of {} ready\n", members.len())
     };
     hosts.into_iter().map(format_line).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::doctor::status_of_many;
+    use super::*;
+
+    #[test]
+    fn summarizes_a_hundred_nodes_and_names_the_unhealthy() {
+        let mut status = status_of_many(100);
+        status.members[8].state = "dead".to_owned();
+        status.members[41].state = "dead".to_owned();
+        status.members[50].liveness = "suspect".to_owned();
+        status.members[99].state = "loading".to_owned();
+        let expected = "96 of 100 nodes ready\n  2 dead: N9 N42\n  1 loading: N100\n  1 suspect: N51\n\
+                        Leader: N1; `overlay inspect peers` lists all nodes\n\
+                        Voters: N1, N2, N3, N4, N5, N6, N7\n\
+                        0 rows in 0 partitions; incomplete: N9 is dead\n";
+        assert_eq!(render(&status, None), expected);
+    }
+
+    #[test]
+    fn lists_a_small_cluster_and_its_voters_unless_all_vote() {
+        let text = render(&status_of_many(12), None);
+        assert!(text.starts_with("id ") && text.contains("\nN12 ") && text.contains("\nVoters: N1, "), "{text}");
+        assert!(!render(&status_of_many(7), None).contains("Voters"));
+    }
 }

@@ -2,7 +2,7 @@
 
 import { signal } from "@preact/signals";
 import { count } from "../lib/format";
-import { isActive, linkName, linkStatus, nodeStatus, type Tone } from "../lib/status";
+import { isActive, linkName, linkStatus, NODES_LISTED_MAX, nodeStatus, type Tone } from "../lib/status";
 import type { ClusterSnapshot, QuerySummary, TeamSnapshot } from "./types";
 
 const QUERIES_MAX = 200;
@@ -61,6 +61,8 @@ function facts(cluster: ClusterSnapshot) {
     facts.set(`node ${node.id}`, { tone, text: `Node ${node.id} is ${label.toLowerCase()}` });
   }
   for (const link of cluster.links) {
+    // In a large cluster, the events of links would displace those of nodes.
+    if (cluster.nodes.length > NODES_LISTED_MAX && link.state !== "cut") continue;
     const text = `${link.adopted ? "Adopted link" : "Link"} ${linkName(link)} is ${link.state}`;
     facts.set(`link ${linkName(link)}`, { tone: linkStatus(link).tone, text });
   }

@@ -36,6 +36,7 @@ export interface NodeSnapshot {
   partitions: number;
   rows: number;
   cores: number;
+  is_voter: boolean;
   paused: boolean;
   delay_ms: number;
   metrics: NodeMetrics | null;

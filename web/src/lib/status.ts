@@ -11,6 +11,9 @@ import type {
 } from "../api/types";
 import { capitalize } from "./format";
 
+/** The most nodes or routes that are shown in detail. Larger numbers are summarized. */
+export const NODES_LISTED_MAX = 12;
+
 export type Tone = "good" | "warn" | "bad" | "info" | "idle";
 
 export interface Status {

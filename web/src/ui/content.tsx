@@ -4,8 +4,9 @@ import { CircleCheck, CircleDashed, CircleDot, CircleX, TriangleAlert, type Luci
 import type { ComponentChildren } from "preact";
 import { snapshot } from "../api/cluster";
 import { ApiError } from "../api/http";
+import { count } from "../lib/format";
 import type { Loaded } from "../lib/hooks";
-import type { Status, Tone } from "../lib/status";
+import { NODES_LISTED_MAX, type Status, type Tone } from "../lib/status";
 import { teamColor } from "../lib/theme";
 
 interface CardProps {
@@ -75,7 +76,12 @@ export function Team({ name }: { name: string }) {
 }
 
 export function Routes({ routes, failed = [] }: { routes: string[][]; failed?: string[][] }) {
-  const names = (routes: string[][]) => [...new Set(routes.map((route) => route.join(" → ")))].sort();
+  function names(routes: string[][]) {
+    const distinct = [...new Set(routes.map((route) => route.join(" → ")))].sort();
+    if (distinct.length <= NODES_LISTED_MAX) return distinct;
+    const hops = Math.max(...routes.map((route) => route.length - 1));
+    return [`${distinct.length} routes of up to ${count(hops, "hop")}`];
+  }
   return (
     <span class="routes">
       {names(failed).map((route) => (

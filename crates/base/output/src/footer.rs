@@ -1,6 +1,7 @@
 //! Renders the footer: the summary of a query that is printed to stderr after its rows.
 
-use std::collections::BTreeMap;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 use std::time::Duration;
 
@@ -9,8 +10,11 @@ use overlay_core::api::response::{CoverageSummary, Footer, NodeWork, QueryState,
 use overlay_core::plural::plural;
 use overlay_core::{Link, NodeId};
 
-use crate::table::{TextTable, format_bytes, format_count, terminal_width};
+use crate::table::{NODES_LISTED_MAX, TextTable, format_bytes, format_count, terminal_width};
 use crate::unassigned_days;
+
+/// The number of links that are named if a query has too many routes to list.
+const BUSIEST_LINKS: usize = 3;
 
 /// Renders the row count, elapsed time, scan volume, routes, coverage and query id.
 pub fn render(footer: &Footer) -> String {
@@ -32,12 +36,7 @@ pub fn render(footer: &Footer) -> String {
     }
     text.push('\n');
     if has_routes(footer) {
-        let mut routes: Vec<String> = footer.work.iter().map(|work| format_route(footer, &work.route)).collect();
-        routes.sort();
-        routes.dedup();
-        let legend = if footer.adopted_links.is_empty() { "" } else { "   (⇢ marks an adopted link)" };
-        text.push_str(&format!("routes: {}{legend}\n", routes.join(", ")));
-        text.push_str(&render_links(&footer.work));
+        text.push_str(&summarize_routes(&footer.work).unwrap_or_else(|| render_routes(footer)));
     }
     if let Some(retries) = &footer.retries {
         text.push_str(&format!("retried: {retries}\n"));
@@ -56,8 +55,31 @@ pub fn render(footer: &Footer) -> String {
     text
 }
 
-/// Renders the rows that were sent over each link, before any compression or merging on the way.
-fn render_links(work: &[NodeWork]) -> String {
+fn render_routes(footer: &Footer) -> String {
+    let mut routes: Vec<String> = footer.work.iter().map(|work| format_route(footer, &work.route)).collect();
+    routes.sort();
+    routes.dedup();
+    let legend = if footer.adopted_links.is_empty() { "" } else { "   (⇢ marks an adopted link)" };
+    format!("routes: {}{legend}\nlinks: {}\n", routes.join(", "), format_links(&link_bytes(&footer.work)))
+}
+
+/// Summarizes the routes and links. Returns `None` if the nodes are few enough to list.
+fn summarize_routes(work: &[NodeWork]) -> Option<String> {
+    let nodes = BTreeSet::from_iter(work.iter().map(|work| &work.node)).len();
+    if nodes <= NODES_LISTED_MAX {
+        return None;
+    }
+    let hops = plural(work.iter().map(|work| work.route.len().saturating_sub(1)).max()?, "hop");
+    let mut links = link_bytes(work);
+    let count = links.len();
+    links.sort_by_key(|(_, bytes)| Reverse(*bytes));
+    links.truncate(BUSIEST_LINKS);
+    let busiest = format_links(&links);
+    Some(format!("routes: {nodes} nodes, up to {hops}; --verbose lists them\nlinks: {count}; busiest: {busiest}\n"))
+}
+
+/// Returns the size of the rows that were sent over each link, before any compression or merging on the way.
+fn link_bytes(work: &[NodeWork]) -> Vec<(Link, u64)> {
     let mut bytes_by_link: BTreeMap<Link, u64> = BTreeMap::new();
     for work in work {
         for pair in work.route.windows(2) {
@@ -65,8 +87,11 @@ fn render_links(work: &[NodeWork]) -> String {
             *bytes = bytes.saturating_add(work.bytes_sent);
         }
     }
-    let links = Vec::from_iter(bytes_by_link.iter().map(|(link, bytes)| format!("{link} {}", format_bytes(*bytes))));
-    format!("links: {}\n", links.join(", "))
+    bytes_by_link.into_iter().collect()
+}
+
+fn format_links(links: &[(Link, u64)]) -> String {
+    Vec::from_iter(links.iter().map(|(link, bytes)| format!("{link} {}", format_bytes(*bytes)))).join(", ")
 }
 
 /// Returns whether any node but the Leader has worked on the query.
@@ -231,7 +256,21 @@ mod tests {
             let route = Vec::from_iter(route.chars().map(|id| NodeId::from(id.to_string().as_str())));
             NodeWork { bytes_sent, ..NodeWork::new(route[route.len() - 1].clone(), route) }
         });
-        assert_eq!(render_links(&work), "links: A-E 123 B, B-D 3 B, D-E 23 B\n");
+        assert_eq!(format_links(&link_bytes(&work)), "A-E 123 B, B-D 3 B, D-E 23 B");
+    }
+
+    #[test]
+    fn summarizes_the_routes_to_a_hundred_nodes() {
+        let work = Vec::from_iter((1..=100).map(|number: u32| {
+            let ancestors = std::iter::successors(Some(number), |child| (*child > 1).then(|| (child + 1) / 3));
+            let mut route = Vec::from_iter(ancestors.map(|number| NodeId::from(format!("N{number}").as_str())));
+            route.reverse();
+            NodeWork { bytes_sent: 10, ..NodeWork::new(route[route.len() - 1].clone(), route) }
+        }));
+        let expected = "routes: 100 nodes, up to 4 hops; --verbose lists them\n\
+                        links: 99; busiest: N1-N2 400 B, N1-N3 400 B, N1-N4 190 B\n";
+        assert_eq!(summarize_routes(&work).unwrap(), expected);
+        assert_eq!(summarize_routes(&work[..NODES_LISTED_MAX]), None);
     }
 
     #[test]

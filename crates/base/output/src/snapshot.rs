@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use overlay_core::NodeId;
 use overlay_core::api::snapshot::{ClusterSnapshot, LinkState, NodeMetrics, NodeSnapshot, Strategies};
-use overlay_core::ids::join_ids;
 use overlay_core::plural::plural;
 
 use crate::NO_TEAM;
-use crate::table::{TextTable, format_count};
+use crate::table::{NODES_LISTED_MAX, TextTable, abbreviate, abbreviate_to, format_count};
 
 /// Moves the cursor home and clears the screen.
 pub const CLEAR_SCREEN: &str = "\x1b[H\x1b[J";
@@ -15,9 +15,14 @@ pub const CLEAR_SCREEN: &str = "\x1b[H\x1b[J";
 /// The number of queries listed, and the maximum width of their statements.
 const QUERIES_MAX: usize = 5;
 const STATEMENT_COLUMNS: usize = 40;
+/// The number of nodes that a summary names for each state.
+const NAMES_MAX: usize = 30;
 
 /// Renders the nodes, the links that are not up, the strategies and the data on each host.
 pub fn render_nodes(snapshot: &ClusterSnapshot) -> String {
+    if snapshot.nodes.len() > NODES_LISTED_MAX {
+        return render_many_nodes(snapshot);
+    }
     let header = ["id", "role", "team", "host", "online", ">active", ">queue", ">average ms", ">partitions", ""];
     let mut table = TextTable::new(&header);
     let mut hosts: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
@@ -50,14 +55,49 @@ pub fn render_nodes(snapshot: &ClusterSnapshot) -> String {
         };
         text += &format!("link {}-{} is {state}\n", link.a, link.b);
     }
-    let Strategies { forwarding, chunking, fairness } = &snapshot.strategies;
-    text += &format!("Leader {}; forwarding {forwarding}, chunking {chunking}, fairness {fairness}\n", snapshot.leader);
+    text += &render_leader(snapshot);
     let total_rows: u64 = hosts.values().map(|(_, rows)| rows).sum();
     for (host, (partitions, rows)) in hosts {
         let percent = 100.0 * rows as f64 / total_rows.max(1) as f64;
         let partitions = plural(partitions, "partition");
         let rows = plural(format_count(rows), "row");
         text += &format!("replicas on {host}: {partitions}, {rows}, {percent:.0} %\n");
+    }
+    text
+}
+
+fn render_many_nodes(snapshot: &ClusterSnapshot) -> String {
+    let states = snapshot.nodes.iter().map(|node| match node.metrics {
+        None if node.state == "ready" => (&node.id, "not responding"),
+        _ => (&node.id, node.state.as_str()),
+    });
+    let mut text = summarize_states(states);
+    let broken = snapshot.links.iter().filter(|link| link.state != LinkState::Up);
+    let broken = Vec::from_iter(broken.map(|link| format!("{}-{}", link.a, link.b)));
+    if !broken.is_empty() {
+        text += &format!("links that are not up: {}\n", abbreviate(&broken));
+    }
+    text + &render_leader(snapshot)
+}
+
+fn render_leader(snapshot: &ClusterSnapshot) -> String {
+    let Strategies { forwarding, chunking, fairness } = &snapshot.strategies;
+    format!("Leader {}; forwarding {forwarding}, chunking {chunking}, fairness {fairness}\n", snapshot.leader)
+}
+
+/// Renders the number of nodes that are ready, and then the names of the others, with one line for each state.
+pub fn summarize_states<'a>(nodes: impl Iterator<Item = (&'a NodeId, &'a str)>) -> String {
+    let mut ids_by_state: BTreeMap<&str, Vec<&NodeId>> = BTreeMap::new();
+    for (id, state) in nodes {
+        ids_by_state.entry(state).or_default().push(id);
+    }
+    let total: usize = ids_by_state.values().map(Vec::len).sum();
+    let ready = ids_by_state.remove("ready").unwrap_or_default();
+    let mut text = format!("{} of {total} nodes ready\n", ready.len());
+    for (state, mut ids) in ids_by_state {
+        // N9 comes before N10.
+        ids.sort_by_key(|id| id.as_str().len());
+        text += &format!("  {} {state}: {}\n", ids.len(), abbreviate_to(&ids, NAMES_MAX));
     }
     text
 }
@@ -109,12 +149,16 @@ pub fn render_tables_and_queries(snapshot: &ClusterSnapshot) -> String {
     let mut queries = TextTable::new(&["query", "state", "team", ">ms", "scanned on", "statement"]);
     for query in snapshot.queries.iter().take(QUERIES_MAX) {
         let statement = query.statement.chars().map(|c| if c.is_control() { ' ' } else { c });
+        let scanners = Vec::from_iter(query.routes.iter().filter_map(|route| route.last()));
         queries.add_row(vec![
             query.id.clone(),
             query.state.to_string(),
             query.team.clone(),
             format!("{:.1}", query.elapsed_ms),
-            join_ids(query.routes.iter().filter_map(|route| route.last()), " "),
+            match scanners.len() {
+                ..=NODES_LISTED_MAX => abbreviate_to(&scanners, NODES_LISTED_MAX),
+                count => plural(count, "node"),
+            },
             statement.take(STATEMENT_COLUMNS).collect(),
         ]);
     }
@@ -140,16 +184,15 @@ mod tests {
             partitions: 3,
             rows,
             cores: 1,
+            is_voter: true,
             paused: false,
             delay_ms: 0,
             metrics,
         }
     }
 
-    #[test]
-    fn shows_nodes_metrics_and_data() {
-        let busy = NodeMetrics { active: 2, queued: 5, average_ms: 1.25, ..NodeMetrics::default() };
-        let text = render_nodes(&ClusterSnapshot {
+    fn snapshot(nodes: Vec<NodeSnapshot>) -> ClusterSnapshot {
+        ClusterSnapshot {
             time_ms: 0,
             served_by: "C".into(),
             reported_by: "C".into(),
@@ -157,17 +200,34 @@ mod tests {
             no_majority: None,
             faults: false,
             memory_bytes_max: 0,
-            nodes: vec![
-                node("C", "10.0.0.1:1", 100, Some(busy)),
-                node("D", "10.0.0.1:2", 200, Some(NodeMetrics::default())),
-                node("E", "10.0.0.2:1", 700, None),
-            ],
+            nodes,
             strategies: Default::default(),
             links: Default::default(),
             teams: Default::default(),
             tables: Default::default(),
             queries: Default::default(),
-        });
+        }
+    }
+
+    #[test]
+    fn names_only_the_unhealthy_of_a_hundred_nodes() {
+        let nodes = (1..=100).map(|number| node(&format!("N{number}"), "", 0, Some(NodeMetrics::default())));
+        let mut nodes = Vec::from_iter(nodes);
+        nodes[8].state = "dead".to_owned();
+        nodes[41].metrics = None;
+        let text = render_nodes(&snapshot(nodes));
+        assert!(text.starts_with("98 of 100 nodes ready\n  1 dead: N9\n  1 not responding: N42\nLeader C;"), "{text}");
+        assert_eq!(text.lines().count(), 4);
+    }
+
+    #[test]
+    fn shows_nodes_metrics_and_data() {
+        let busy = NodeMetrics { active: 2, queued: 5, average_ms: 1.25, ..NodeMetrics::default() };
+        let text = render_nodes(&snapshot(vec![
+            node("C", "10.0.0.1:1", 100, Some(busy)),
+            node("D", "10.0.0.1:2", 200, Some(NodeMetrics::default())),
+            node("E", "10.0.0.2:1", 700, None),
+        ]));
         let line = |id: &str| text.lines().find(|line| line.starts_with(&format!("{id}   "))).unwrap_or_default();
         assert!(line("C").ends_with("→ processing") && line("C").contains("1.2"), "{text}");
         assert!(line("D").ends_with("✓ ready"), "{text}");

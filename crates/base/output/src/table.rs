@@ -22,6 +22,8 @@ const NAME_WIDTH_MIN: usize = 20;
 const DIGITS_WIDTH_MIN: usize = 40;
 /// Maximum number of omitted columns that are listed by name.
 const OMITTED_NAMES_MAX: usize = 10;
+/// Maximum number of nodes, routes or hosts that a report lists one by one. It summarizes larger numbers.
+pub const NODES_LISTED_MAX: usize = 12;
 /// The columns of reports that describe a node's place among others.
 pub const CLUSTER_COLUMNS: [&str; 6] = ["role", "team", "route", "link", "links", "neighbors"];
 
@@ -194,9 +196,13 @@ pub fn format_count(number: u64) -> String {
 
 /// Formats the first few items, followed by the number omitted.
 pub fn abbreviate<T: ToString>(items: &[T]) -> String {
-    const SHOWN_MAX: usize = 6;
-    let omitted_count = items.len().saturating_sub(SHOWN_MAX);
-    let shown = items.iter().take(SHOWN_MAX).map(T::to_string).collect::<Vec<_>>().join(" ");
+    abbreviate_to(items, 6)
+}
+
+/// Formats up to `shown_max` items, followed by the number omitted.
+pub fn abbreviate_to<T: ToString>(items: &[T], shown_max: usize) -> String {
+    let omitted_count = items.len().saturating_sub(shown_max);
+    let shown = items.iter().take(shown_max).map(T::to_string).collect::<Vec<_>>().join(" ");
     if omitted_count == 0 { shown } else { format!("{shown} and {omitted_count} more") }
 }
 

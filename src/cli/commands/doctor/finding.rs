@@ -1,5 +1,7 @@
 //! The findings of `overlay doctor`, and their rendering as text or JSON.
 
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::io::IsTerminal;
 
@@ -8,6 +10,12 @@ use serde::Serialize;
 
 use crate::cli::error::{CliError, Exit};
 use crate::cli::json::to_json;
+
+/// In the text report of a large cluster, the number of findings in a section, and of those with the same hint.
+const FINDINGS_MAX: usize = 10;
+const SIMILAR_FINDINGS_MAX: usize = 5;
+/// In that report, the length of a finding without a hint. Some list every node or link.
+const OK_CHARS_MAX: usize = 150;
 
 /// The severity of a finding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -59,6 +67,8 @@ pub struct ReportSection {
 /// All findings, grouped into sections.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 pub struct DoctorReport {
+    /// The first lines of the text report of a large cluster. If present, that report omits repetitive findings.
+    pub summary: Option<String>,
     pub sections: Vec<ReportSection>,
 }
 
@@ -90,10 +100,12 @@ impl DoctorReport {
             true => format!("\x1b[{style}m{text}\x1b[0m"),
             false => text.to_owned(),
         };
-        let mut text = String::new();
+        let is_large = self.summary.is_some();
+        let mut text = self.summary.as_ref().map(|summary| format!("{summary}\n")).unwrap_or_default();
         for section in &self.sections {
             let _ = writeln!(text, "{}", paint("1", section.name));
-            for finding in &section.findings {
+            let findings = if is_large { condense(&section.findings) } else { section.findings.clone() };
+            for finding in &findings {
                 let (style, label) = match finding.level {
                     Severity::Ok => ("32", "ok     "),
                     Severity::Warning => ("33", "warning"),
@@ -103,6 +115,10 @@ impl DoctorReport {
                 if let Some(hint) = &finding.hint {
                     let _ = writeln!(text, "           {}", paint("2", &format!("hint: {hint}")));
                 }
+            }
+            let omitted = section.findings.len() - findings.len();
+            if omitted > 0 {
+                let _ = writeln!(text, "           and {omitted} more; --json lists them");
             }
             text.push('\n');
         }
@@ -124,9 +140,65 @@ impl DoctorReport {
     }
 }
 
+/// Selects the most severe findings. Of a series with the same hint, only the last one keeps it.
+fn condense(findings: &[Finding]) -> Vec<Finding> {
+    let mut sorted = findings.to_vec();
+    sorted.sort_by_key(|finding| Reverse(finding.level));
+    let mut counts_by_hint = BTreeMap::new();
+    let mut selected: Vec<Finding> = Vec::new();
+    for mut finding in sorted {
+        let count = counts_by_hint.entry(finding.hint.clone()).or_insert(0);
+        *count += 1;
+        if *count > SIMILAR_FINDINGS_MAX || selected.len() == FINDINGS_MAX {
+            continue;
+        }
+        if finding.level == Severity::Ok && finding.text.chars().count() > OK_CHARS_MAX {
+            finding.text = finding.text.chars().take(OK_CHARS_MAX).chain(['…']).collect();
+        }
+        if let Some(previous) = selected.last_mut().filter(|previous| previous.hint == finding.hint) {
+            previous.hint = None;
+        }
+        selected.push(finding);
+    }
+    selected
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn text_report_of_a_hundred_nodes_is_short_and_json_is_complete() {
+        let finding = |number: usize| match number {
+            100 => Finding::problem("N100 has a different configuration", "copy the file"),
+            90.. => Finding::warning(format!("N{number} is dead"), "restart it"),
+            _ => Finding::ok(format!("N{number} is ready")),
+        };
+        let mut report = DoctorReport { summary: Some("90 of 100 nodes ready\n".to_owned()), sections: Vec::new() };
+        report.add("nodes", (1..=100).map(finding).collect());
+        let expected = "\
+90 of 100 nodes ready
+
+nodes
+  problem  N100 has a different configuration
+           hint: copy the file
+  warning  N90 is dead
+  warning  N91 is dead
+  warning  N92 is dead
+  warning  N93 is dead
+  warning  N94 is dead
+           hint: restart it
+  ok       N1 is ready
+  ok       N2 is ready
+  ok       N3 is ready
+  ok       N4 is ready
+           and 90 more; --json lists them
+
+89 ok, 10 warnings, 1 problem
+";
+        assert_eq!(report.render(false), expected);
+        assert!(report.to_json().unwrap().contains("N99 is dead"));
+    }
 
     #[test]
     fn aligns_findings_and_fails_only_on_problems() {

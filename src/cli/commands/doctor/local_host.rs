@@ -41,9 +41,14 @@ pub fn check_configuration(global_args: &GlobalArgs, target: &Target, local_ids:
     let links = plural(link_count, "link");
     let fingerprint = &target.fingerprint;
     let summary = if count == 1 { processes } else { format!("{processes}, {links}, teams {teams}") };
-    let mut findings = vec![Finding::ok(format!("{file}: {summary}; fingerprint {fingerprint}"))];
+    // A node that joined has no configuration file.
+    let (source, place) = match &config.joined {
+        Some(id) => (format!("{id} received its configuration when it joined"), "the configuration of the first node"),
+        None => (format!("{file}: {summary}"), file.as_str()),
+    };
+    let mut findings = vec![Finding::ok(format!("{source}; fingerprint {fingerprint}"))];
     for warning in config.warnings() {
-        findings.push(Finding::warning(warning, format!("change it in {file}")));
+        findings.push(Finding::warning(warning, format!("change it in {place}")));
     }
     let (local_nodes, remote_nodes): (Vec<_>, Vec<_>) =
         config.processes.values().partition(|process| local_ids.contains(&process.id));
@@ -140,8 +145,10 @@ fn check_port(target: &Target, probe: &Probe) -> Finding {
     let port_number = address.rsplit(':').next().unwrap_or_default();
     let command = shell::find_listener(port_number);
     let hint = format!("find the program with `{command}`, or change processes.{id}.port on every host");
+    // The members that a joined node knows from its cluster may have any directory.
+    let is_other_member = target.config.joined.as_ref().is_some_and(|joined| joined != id);
     match &probe.outcome {
-        ProbeOutcome::Responded { status, .. } if status.process_id == *id && is_running => {
+        ProbeOutcome::Responded { status, .. } if status.process_id == *id && (is_running || is_other_member) => {
             Finding::ok(format!("{id} is running at {address}{pid}"))
         }
         ProbeOutcome::Responded { status, .. } => {

@@ -29,6 +29,8 @@ use std::sync::Arc;
 
 use finding::{DoctorReport, Finding};
 use overlay_config::{Config, ConfigError};
+#[cfg(test)]
+pub(super) use probe::tests::status_of_many;
 
 use super::{faults, job};
 use crate::cli::arguments::{DoctorArgs, GlobalArgs};
@@ -89,6 +91,7 @@ fn run_checks(global_args: &GlobalArgs, report: &mut DoctorReport) -> Result<(),
         let probes = probe::probe_all(&target, &local_ids).await;
         (probes, data.await)
     });
+    report.summary = nodes::summarize(&target.config, &probes);
     report.add("ports", local_host::check_ports(&target, &local_ids, &probes));
     let mut node_findings = nodes::check_configured_nodes(&target, &probes, &flag);
     node_findings.extend(nodes::check_joined_nodes(&target, &probes, &flag));

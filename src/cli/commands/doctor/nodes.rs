@@ -2,17 +2,28 @@
 
 use std::collections::BTreeMap;
 
+use overlay_config::Config;
 use overlay_config::fingerprint::is_program_key;
 use overlay_core::NodeId;
 use overlay_core::api::status::{MemberStatus, NodeStatus};
 use overlay_core::plural::{agree, plural};
 use overlay_node::fingerprint;
-use overlay_output::table::format_count;
+use overlay_output::table::{NODES_LISTED_MAX, format_count};
 
 use super::clocks::format_millis;
 use super::finding::Finding;
-use super::probe::{ClockOffset, Probe, ProbeOutcome, conflicting_address};
+use super::probe::{ClockOffset, Probe, ProbeOutcome, conflicting_address, leader_status};
+use crate::cli::commands::status::{is_large, summarize_members};
 use crate::cli::target::Target;
+
+/// Summarizes the members of a large cluster. Returns `None` for a small one.
+pub fn summarize(config: &Config, probes: &[Probe]) -> Option<String> {
+    let count = config.processes.len();
+    match leader_status(probes, &config.leader().id).or_else(|| probes.iter().find_map(Probe::status)) {
+        Some(status) => is_large(status).then(|| summarize_members(status)),
+        None => (count > NODES_LISTED_MAX).then(|| format!("none of the {count} nodes responds\n")),
+    }
+}
 
 /// Returns a finding for each responding node, followed by findings for the unreachable nodes, grouped by host.
 pub fn check_configured_nodes(target: &Target, probes: &[Probe], config_flag: &str) -> Vec<Finding> {
@@ -67,8 +78,10 @@ pub fn check_joined_nodes(target: &Target, probes: &[Probe], config_flag: &str) 
     let unreachable = joined_members.filter(|member| !status.can_reach(&member.process_id));
     let finding = |member: &MemberStatus| {
         let id = &member.process_id;
+        // The report of a large cluster shortens a series of findings with the same hint.
+        let name = if is_large(status) { "ID" } else { id.as_str() };
         let hint = format!(
-            "restart it with its original command, or remove it with `overlay{config_flag} cluster leave {id}`"
+            "restart it with its original command, or remove it with `overlay{config_flag} cluster leave {name}`"
         );
         Finding::warning(format!("{id} (joined at run time) is {} at {}", member.state, member.address), hint)
     };

@@ -7,6 +7,7 @@ use overlay_config::Config;
 use overlay_core::NodeId;
 use overlay_core::api::status::NodeStatus;
 use overlay_host::os;
+use overlay_output::table::NODES_LISTED_MAX;
 use overlay_runtime::state_dir;
 use overlay_transport::connector::dial;
 use overlay_transport::grpc_status::micros;
@@ -162,7 +163,9 @@ async fn request_status(target: &Target, address: &str) -> ProbeOutcome {
         Err(error) => return ProbeOutcome::Unreachable(error.to_single_line()),
     };
     let mut best_sample: Option<(NodeStatus, ClockOffset)> = None;
-    for _ in 0..CLOCK_SAMPLES {
+    // In a large cluster, repeated requests to all nodes could exceed the timeout.
+    let samples = if target.config.processes.len() > NODES_LISTED_MAX { 1 } else { CLOCK_SAMPLES };
+    for _ in 0..samples {
         let sent_at_us = micros(os::unix_time());
         let start = Instant::now();
         let status = match client.status(PROBE_TIMEOUT).await {
@@ -218,6 +221,7 @@ pub(super) mod tests {
             cores: 1,
             disk_bytes_free: 0,
             is_disk_full: false,
+            is_voter: true,
         };
         let status = NodeStatus {
             process_id: "A".into(),
@@ -247,6 +251,19 @@ pub(super) mod tests {
         };
         let clock = ClockOffset { round_trip: Duration::ZERO, ahead_us: None };
         probe("A", ProbeOutcome::Responded { status: Box::new(status), clock })
+    }
+
+    /// Returns the status of the Leader N1 of `count` healthy nodes on as many hosts. The first seven vote.
+    pub fn status_of_many(count: usize) -> NodeStatus {
+        let status = probe_of_a().status().unwrap().clone();
+        let member = |number: usize| MemberStatus {
+            process_id: format!("N{number}").as_str().into(),
+            address: format!("10.0.0.{number}:60051"),
+            is_voter: number <= 7,
+            ..status.members[0].clone()
+        };
+        let members = (1..=count).map(member).collect();
+        NodeStatus { process_id: "N1".into(), leader: "N1".into(), members, ..status }
     }
 
     pub fn probe(id: &str, outcome: ProbeOutcome) -> Probe {

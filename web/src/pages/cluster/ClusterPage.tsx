@@ -6,20 +6,23 @@ import { snapshot } from "../../api/cluster";
 import { events, queries } from "../../api/history";
 import { getJson, request } from "../../api/http";
 import { timeOfDay } from "../../api/timeZone";
-import type { ClusterSnapshot, QuerySummary, TableDescription } from "../../api/types";
+import type { ClusterSnapshot, NodeSnapshot, QuerySummary, TableDescription } from "../../api/types";
 import { bytes, count, duration, sum } from "../../lib/format";
 import { href, route, setParams } from "../../lib/router";
 import { identifier } from "../../lib/sql";
-import { linkName, nodeStatus, queryStatus, replicationStatus } from "../../lib/status";
+import { linkName, NODES_LISTED_MAX, nodeStatus, queryStatus, replicationStatus } from "../../lib/status";
 import { Badge, Card, Empty, Figures, Routes, Scroll, ToneIcon } from "../../ui/content";
 import { Button } from "../../ui/controls";
 import { report } from "../../ui/toast";
 import "./cluster.css";
 import { HealButton } from "./faults";
 import { Graph } from "./Graph";
+import { compareIds } from "./layout";
 import { LinkPanel, NodePanel } from "./panels";
 
 const RECENT_QUERIES_MAX = 8;
+/** The number of nodes that the summary names for each state. */
+const NAMES_MAX = 20;
 
 export function ClusterPage() {
   const cluster = snapshot.value!;
@@ -58,11 +61,16 @@ export function ClusterPage() {
             onSelect={(name) => setParams({ select: name === selected ? undefined : name })}
           />
           <footer class="graph-legend note">
-            <span class="up">Link and round trip</span>
+            <span class="up">
+              {cluster.nodes.length > NODES_LISTED_MAX ? "Link of the selected node" : "Link and round trip"}
+            </span>
             <span class="down">Down or cut</span>
             {cluster.links.some((link) => link.state === "unknown") && <span class="unknown">Unknown</span>}
             <span class="adopted">Adopted</span>
-            <span class="traced">Route of the {traced && traced.id === pointedId ? "selected" : "latest"} query</span>
+            <span class="traced">
+              Route of the {traced && traced.id === pointedId ? "selected" : "latest"} query
+              {traced && traced.routes.length > NODES_LISTED_MAX && " to the selected node"}
+            </span>
             {traced?.failed_routes[0] && <span class="lost">Failed request</span>}
             {traced?.shuffles[0] && <span class="shuffled">Shuffle, up to {bytes(traced.shuffles[0].bytes)}</span>}
           </footer>
@@ -105,7 +113,48 @@ function Summary({ cluster }: { cluster: ClusterSnapshot }) {
           Queries: `${total(teams, "running")} running, ${total(teams, "queued")} queued`,
         }}
       />
+      <NotableNodes nodes={nodes} />
     </section>
+  );
+}
+
+/** Names the nodes of a large cluster that are not ready, and the voters unless all nodes vote. */
+function NotableNodes({ nodes }: { nodes: NodeSnapshot[] }) {
+  const unready = nodes.filter((node) => nodes.length > NODES_LISTED_MAX && nodeStatus(node).tone !== "good");
+  const labels = [...new Set(unready.map((node) => nodeStatus(node).label))].sort();
+  const voters = nodes.filter((node) => node.is_voter);
+  const hasVoters = voters.length > 0 && voters.length < nodes.length;
+  if (labels.length === 0 && !hasVoters) return null;
+  return (
+    <ul class="notable-nodes">
+      {labels.map((label) => {
+        const group = unready.filter((node) => nodeStatus(node).label === label);
+        return (
+          <li key={label}>
+            <Badge {...nodeStatus(group[0]!)} /> <NodeNames nodes={group} />
+          </li>
+        );
+      })}
+      {hasVoters && (
+        <li>
+          <span class="note">Voters</span> <NodeNames nodes={voters} />
+        </li>
+      )}
+    </ul>
+  );
+}
+
+function NodeNames({ nodes }: { nodes: NodeSnapshot[] }) {
+  const ids = nodes.map((node) => node.id).sort(compareIds);
+  return (
+    <>
+      {ids.slice(0, NAMES_MAX).map((id) => (
+        <a key={id} href={href("cluster", { select: id })}>
+          {id}
+        </a>
+      ))}
+      {ids.length > NAMES_MAX && `and ${ids.length - NAMES_MAX} more`}
+    </>
   );
 }
 

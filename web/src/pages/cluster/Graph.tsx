@@ -5,7 +5,7 @@ import { useEffect, useRef, useState } from "preact/hooks";
 import type { ClusterSnapshot, LinkSnapshot, NodeSnapshot, QuerySummary } from "../../api/types";
 import { duration } from "../../lib/format";
 import { useSize } from "../../lib/hooks";
-import { isActive, linkName, nodeRole, nodeStatus } from "../../lib/status";
+import { isActive, isReachable, linkName, nodeRole, NODES_LISTED_MAX, nodeStatus } from "../../lib/status";
 import { Badge, colorOf, Team } from "../../ui/content";
 import { layOut, type Layout, type Point } from "./layout";
 
@@ -30,15 +30,24 @@ export function Graph({ cluster, selected, traced, onSelect }: GraphProps) {
   const isDrawn = (route: string[]) => route.length > 1 && route.every((id) => layout.centers.has(id));
   const links = cluster.links.filter((link) => isDrawn([link.a, link.b]));
   const shuffles = (traced?.shuffles ?? []).filter(({ from, to }) => isDrawn([from, to]));
-  const traces = (traced ? journeysOf(traced) : []).map((journey) => obstruct(journey, links));
+  const journeys = (traced ? journeysOf(traced) : []).map((journey) => obstruct(journey, links));
+  const traces = journeys.filter(
+    ({ kind, route }) => traced!.routes.length <= NODES_LISTED_MAX || kind === "lost" || route.at(-1) === selected,
+  );
   const traceOf = (kinds: Journey["kind"][]) =>
     traces
       .filter(({ kind, route }) => kinds.includes(kind) && isDrawn(route))
       .map((journey) => journeyPath(layout, journey))
       .join("");
   const isSelected = (link: LinkSnapshot) => [linkName(link), link.a, link.b].includes(selected ?? "");
+  // The links of a large cluster would hide its nodes. Those of a failed node add nothing to its own state.
+  const isLarge = cluster.nodes.length > NODES_LISTED_MAX;
+  const reachable = new Set(cluster.nodes.filter(isReachable).map((node) => node.id));
+  const isFaulty = (link: LinkSnapshot) => link.state !== "up" && reachable.has(link.a) && reachable.has(link.b);
+  const shownLinks = links.filter((link) => !isLarge || isSelected(link) || isFaulty(link));
   const hasLabel = (link: LinkSnapshot) =>
-    layout.box.name !== "compact" || link.state !== "up" || linkName(link) === selected;
+    !layout.box.name.includes("compact") || link.state !== "up" || linkName(link) === selected;
+  const ends = new Set(links.filter(isSelected).flatMap((link) => [link.a, link.b]));
 
   return (
     <div ref={frame} class={`graph ${layout.box.name}`}>
@@ -55,7 +64,7 @@ export function Graph({ cluster, selected, traced, onSelect }: GraphProps) {
                 d={path(layout, [from, to])}
               />
             ))}
-            {links.map((link) => (
+            {shownLinks.map((link) => (
               <path
                 key={linkName(link)}
                 class={`link ${link.state} ${link.adopted ? "adopted" : ""} ${isSelected(link) ? "selected" : ""}`}
@@ -80,9 +89,14 @@ export function Graph({ cluster, selected, traced, onSelect }: GraphProps) {
               />
             ))}
           {cluster.nodes.map((node) => (
-            <NodeBox key={node.id} {...{ node, cluster, layout, onSelect }} isSelected={node.id === selected} />
+            <NodeBox
+              key={node.id}
+              {...{ node, cluster, layout, onSelect }}
+              isSelected={node.id === selected}
+              isLinked={ends.has(node.id)}
+            />
           ))}
-          {links.filter(hasLabel).map((link) => (
+          {shownLinks.filter(hasLabel).map((link) => (
             <LinkLabel key={linkName(link)} {...{ link, layout, onSelect }} isSelected={linkName(link) === selected} />
           ))}
         </>
@@ -97,8 +111,8 @@ interface PartProps {
   onSelect: (name: string) => void;
 }
 
-function NodeBox(props: PartProps & { node: NodeSnapshot; cluster: ClusterSnapshot }) {
-  const { node, cluster, layout, isSelected, onSelect } = props;
+function NodeBox(props: PartProps & { node: NodeSnapshot; cluster: ClusterSnapshot; isLinked: boolean }) {
+  const { node, cluster, layout, isSelected, isLinked, onSelect } = props;
   const status = nodeStatus(node);
   const role = nodeRole(node, cluster);
   const faults = [node.paused && "paused", node.delay_ms > 0 && `delayed by ${duration(node.delay_ms)}`];
@@ -106,7 +120,7 @@ function NodeBox(props: PartProps & { node: NodeSnapshot; cluster: ClusterSnapsh
   const { width, height } = layout.box;
   return (
     <button
-      class={`node ${status.tone}`}
+      class={`node ${status.tone} ${isLinked ? "linked" : ""}`}
       style={{
         ...position(layout.centers.get(node.id)!),
         width: `${width}px`,

@@ -1,10 +1,11 @@
 // Arranges the overlay graph in layers, by distance from the configured Leader.
 //
 // The result depends only on the nodes, the configured links and the available size. Failures, adopted links and a
-// change of Leader move nothing.
+// change of Leader move nothing. A large cluster is a grid in the order of ids instead.
 
 import type { LinkSnapshot, NodeSnapshot } from "../../api/types";
 import type { Size } from "../../lib/hooks";
+import { NODES_LISTED_MAX } from "../../lib/status";
 
 export interface Point {
   x: number;
@@ -26,13 +27,14 @@ const BENDS = [0, 60, -60, 120, -120, 180, -180, 240, -240, 320, -320];
 const CLEARANCE = 12;
 
 export interface Layout {
-  box: (typeof BOXES)[number];
+  box: Size & { name: string };
   centers: Map<string, Point>;
   /** Returns the SVG commands that continue a path from one node to another, and the middle of that curve. */
   curve(from: string, to: string): { commands: string; middle: Point };
 }
 
 export function layOut(nodes: NodeSnapshot[], links: LinkSnapshot[], size: Size): Layout {
+  if (nodes.length > NODES_LISTED_MAX) return layOutGrid(nodes, size);
   // Layers follow each other along the x axis. In a tall frame, the axes are exchanged.
   const isTall = size.height > size.width;
   const orient = (x: number, y: number): Point => (isTall ? { x: y, y: x } : { x, y });
@@ -71,6 +73,34 @@ export function layOut(nodes: NodeSnapshot[], links: LinkSnapshot[], size: Size)
   return { box, centers, curve };
 }
 
+function layOutGrid(nodes: NodeSnapshot[], size: Size): Layout {
+  const ids = nodes.map((node) => node.id).sort(compareIds);
+  // Cells are about 1.5 times as wide as they are high, and wide enough for a short id.
+  const preferred = Math.ceil(Math.sqrt((ids.length * size.width) / (1.5 * size.height || 1)));
+  const columns = Math.min(preferred, Math.floor(size.width / BOXES[3].width)) || 1;
+  const stepX = (size.width - GAP.within) / columns;
+  const stepY = (size.height - GAP.within) / Math.ceil(ids.length / columns);
+  const centers = new Map<string, Point>();
+  ids.forEach((id, index) => {
+    const x = GAP.within / 2 + ((index % columns) + 0.5) * stepX;
+    const y = GAP.within / 2 + (Math.floor(index / columns) + 0.5) * stepY;
+    centers.set(id, { x: Math.round(x), y: Math.round(y) });
+  });
+  function curve(from: string, to: string) {
+    const [a, b] = [from, to].sort().map((id) => centers.get(id)!) as [Point, Point];
+    // The bend keeps a link within a row or a column out of the nodes between its ends.
+    const control = { x: (a.x + b.x) / 2 + (a.x === b.x ? stepX : 0), y: (a.y + b.y) / 2 + (a.y === b.y ? stepY : 0) };
+    const end = centers.get(to)!;
+    return { commands: `Q${control.x},${control.y} ${end.x},${end.y}`, middle: along(a, control, b, 0.5) };
+  }
+  const box = { name: "compact dense", width: Math.min(stepX - 4, 120), height: Math.min(stepY - 2, 26) };
+  return { box, centers, curve };
+}
+
+export function compareIds(a: string, b: string): number {
+  return a.localeCompare(b, "en", { numeric: true });
+}
+
 /**
  * Returns the control point of the flattest curve that stays in the frame and clear of other nodes. A link that passed
  * behind a node would seem to lead through it.
@@ -103,7 +133,7 @@ function layersOf(nodes: NodeSnapshot[], links: LinkSnapshot[]): string[][] {
     neighbors.get(a)?.add(b);
     neighbors.get(b)?.add(a);
   }
-  const remaining = new Set([...neighbors.keys()].sort((a, b) => a.localeCompare(b, "en", { numeric: true })));
+  const remaining = new Set([...neighbors.keys()].sort(compareIds));
   const layers: string[][] = [];
   let layer = nodes.filter((node) => node.role === "leader").map((node) => node.id);
   while (remaining.size > 0) {

@@ -59,6 +59,8 @@ pub struct NodeSnapshot {
     pub partitions: u64,
     pub rows: u64,
     pub cores: u32,
+    #[serde(default)]
+    pub is_voter: bool,
     /// Whether `overlay fault pause` has suspended the process.
     pub paused: bool,
     /// The delay that `overlay fault slow` adds to the node's messages.

@@ -131,6 +131,8 @@ pub struct MemberStatus {
     pub disk_bytes_free: u64,
     /// Whether the member's disk is full or read-only, so that it stores no new partitions.
     pub is_disk_full: bool,
+    /// Whether the member votes on leases and changes. An older release reports no voters.
+    pub is_voter: bool,
 }
 
 impl MemberStatus {

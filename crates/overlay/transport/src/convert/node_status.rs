@@ -24,6 +24,7 @@ message! {
     MemberStatus as wire::MemberStatus {
         process_id, role, team, address, announced_address, state, rows, partitions, links, socket_links, neighbors,
         liveness, liveness_reason, liveness_ms, incarnation, announcements, cores, disk_bytes_free, is_disk_full,
+        is_voter,
     }
 }
 

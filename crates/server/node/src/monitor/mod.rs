@@ -306,6 +306,7 @@ fn node_snapshot(member: MemberStatus, metrics: &MemberMetrics, faults: &Injecte
         partitions: member.partitions,
         rows: member.rows,
         cores: member.cores,
+        is_voter: member.is_voter,
         metrics,
     }
 }

@@ -89,7 +89,12 @@ impl StatusView {
 
     fn members_in(&self, snapshot: &QuerySnapshot) -> Vec<MemberStatus> {
         let topology = self.runner.node.membership.topology();
-        topology.members.iter().map(|(id, member)| self.member_status(id, member, &topology, snapshot)).collect()
+        let voters = self.runner.node.membership.voters();
+        topology
+            .members
+            .iter()
+            .map(|(id, member)| self.member_status(id, member, &topology, &voters, snapshot))
+            .collect()
     }
 
     /// Returns the status of every partition. A gap in a log is listed as one that has no replica.
@@ -156,6 +161,7 @@ impl StatusView {
         id: &NodeId,
         member: &MemberRole,
         topology: &Topology,
+        voters: &BTreeSet<NodeId>,
         snapshot: &QuerySnapshot,
     ) -> MemberStatus {
         let node = &self.runner.node;
@@ -195,6 +201,7 @@ impl StatusView {
             cores: current.map_or(0, |current| current.load.capacity),
             disk_bytes_free: current.map_or(0, |current| current.disk_bytes_free),
             is_disk_full: current.is_some_and(|current| current.is_disk_full),
+            is_voter: voters.contains(id),
         }
     }
 
