@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Tests the six services of packaging/container/compose.yaml without a container engine. Each runs in the image's root
-# directory with its own network and mount namespaces and its own volume, as `docker compose config` specifies. The test
-# then kills and restarts the first service.
+# Tests the service of packaging/container/compose.yaml without a container engine. Its six containers, a to f, run in the
+# image's root directory with their own network and mount namespaces and their own volumes, as `docker compose config`
+# specifies. The test then kills and restarts the container that founded the cluster.
 #
 #   packaging/image [PROGRAM_DIR] && tests/containers.sh
 #
@@ -21,14 +21,14 @@ export OVERLAY_KEY
 
 work_dir=$(mktemp -d)
 clean_up() {
-    local code=$? service pid
+    local code=$? container pid
     trap - EXIT
     # Stop the restart loops first.
     for pid in $(jobs -p); do kill "$pid" 2>/dev/null || true; done
     [ $code = 0 ] || { echo "FAILED (exit $code)"; tail -n 5 "$work_dir"/*.log || true; }
-    for service in a b c d e f; do
-        for pid in $(ip netns pids "overlay-$service" 2>/dev/null); do kill -9 "$pid" 2>/dev/null || true; done
-        ip netns del "overlay-$service" 2>/dev/null || true
+    for container in a b c d e f; do
+        for pid in $(ip netns pids "overlay-$container" 2>/dev/null); do kill -9 "$pid" 2>/dev/null || true; done
+        ip netns del "overlay-$container" 2>/dev/null || true
     done
     ip link del overlay0 2>/dev/null || true
     rm -rf "$work_dir"
@@ -37,54 +37,56 @@ clean_up() {
 trap clean_up EXIT
 trap 'exit 130' INT TERM
 
-# Write one line per service: its name, its environment variables, "--" and its command.
+# Write one line per container: its name, the name of its service, its environment variables, "--" and its command.
 "${compose[@]}" -f "$project/packaging/container/compose.yaml" config --format json | python3 -c '
 import json, shlex, sys
-for name, service in json.load(sys.stdin)["services"].items():
-    variables = [f"{key}={value}" for key, value in service["environment"].items()]
-    print(name, shlex.join([*variables, "--", *service["command"]]))
-' >"$work_dir/services"
+[(name, service)] = json.load(sys.stdin)["services"].items()
+variables = [f"{key}={value}" for key, value in service["environment"].items()]
+for container in "abcdef"[: service["deploy"]["replicas"]]:
+    print(container, name, shlex.join([*variables, "--", *service["command"]]))
+' >"$work_dir/containers"
 
 ip link add overlay0 type bridge
 ip address add 10.77.23.254/24 dev overlay0
 ip link set overlay0 up
 echo "127.0.0.1 localhost" >"$work_dir/hosts"
 number=0
-while read -r service _; do
+while read -r container name _; do
     number=$((number + 1))
-    ip netns add "overlay-$service"
-    ip link add "oc-$service" type veth peer name eth0 netns "overlay-$service"
-    ip link set "oc-$service" master overlay0 up
-    ip -n "overlay-$service" address add "10.77.23.$number/24" dev eth0
-    ip -n "overlay-$service" link set eth0 up
-    ip -n "overlay-$service" link set lo up
-    # As in Compose, the shared alias resolves to every service.
-    echo "10.77.23.$number $service overlay" >>"$work_dir/hosts"
-    mkdir -p "$work_dir/$service"
-done <"$work_dir/services"
+    ip netns add "overlay-$container"
+    ip link add "oc-$container" type veth peer name eth0 netns "overlay-$container"
+    ip link set "oc-$container" master overlay0 up
+    ip -n "overlay-$container" address add "10.77.23.$number/24" dev eth0
+    ip -n "overlay-$container" link set eth0 up
+    ip -n "overlay-$container" link set lo up
+    # As in Compose, the name of the service resolves to every container.
+    echo "10.77.23.$number $name" >>"$work_dir/hosts"
+    mkdir -p "$work_dir/$container"
+done <"$work_dir/containers"
 
-# Runs the overlay program in a service's namespaces.
+# Runs the overlay program in a container's namespaces.
 within() {
-    local service=$1
+    local container=$1
     shift
-    ip netns exec "overlay-$service" unshare --mount bash -c '
+    ip netns exec "overlay-$container" unshare --mount bash -c '
         mkdir -p "$0/proc" "$0/dev" && touch "$0/etc/hosts"
         mount -t proc proc "$0/proc" && mount --bind /dev "$0/dev"
         mount --bind "$1" "$0/data" && mount --bind "$2" "$0/etc/hosts"
         shift 2
-        exec unshare --root "$0" --wd /data /bin/overlay "$@"' "$image" "$work_dir/$service" "$work_dir/hosts" "$@"
+        exec unshare --root "$0" --wd /data /bin/overlay "$@"' "$image" "$work_dir/$container" "$work_dir/hosts" "$@"
 }
 
-# Starts a service and restarts it after a failure, like `restart: unless-stopped`.
+# Starts a container and restarts it after a failure, like `restart: unless-stopped`.
 start() {
-    local service=$1 line variables=()
-    line=$(sed -n "s/^$service //p" "$work_dir/services")
+    local container=$1 line variables=()
+    line=$(sed -n "s/^$container [^ ]* //p" "$work_dir/containers")
     eval "set -- $line"
     while [ "$1" != -- ]; do variables+=("$1"); shift; done
     shift
     (
-        export HOME=/ "${variables[@]}"
-        until within "$service" "$@" >>"$work_dir/$service.log" 2>&1 </dev/null; do sleep 1; done
+        # Without RESOLV_MULTI, only the first address of a name in the hosts file is returned.
+        export HOME=/ RESOLV_MULTI=on "${variables[@]}"
+        until within "$container" "$@" >>"$work_dir/$container.log" 2>&1 </dev/null; do sleep 1; done
     ) &
 }
 
@@ -105,26 +107,26 @@ import json, sys
 status = json.load(sys.stdin)
 held = all(len(day["replica_nodes"]) == 2 for day in status["partitions"])
 ready = [member["process_id"] for member in status["members"] if member["state"] == "ready"]
-sys.exit(0 if held and ready == list("ABCDEF") else f"{ready}, held: {held}")'; }
+sys.exit(0 if held and len(ready) == 6 else f"{ready}, held: {held}")'; }
 count() { within "$1" sql "SELECT count(*) FROM season" | tail -1; }
 
-# Start in reverse order, to test that a node retries if there is no cluster to join yet.
-for service in f e d c b a; do start $service; done
+# Start in reverse order, so that the lowest address comes last.
+for container in f e d c b a; do start $container; done
 eventually "six nodes are ready" all_ready
 within a --version
 "$overlay-ingest" generate "$work_dir/a/season" --days 12 --sites 30 --seed 4
 within a import season
 eventually "each partition has two replicas" all_ready
 rows=$(cat "$work_dir"/a/season/data/*/*.csv | wc -l)
-for service in a f; do
-    [ "$(count $service)" = "$rows" ] || { echo "$service counts $(count $service) rows, not $rows"; exit 1; }
+for container in a f; do
+    [ "$(count $container)" = "$rows" ] || { echo "$container counts $(count $container) rows, not $rows"; exit 1; }
 done
-# Query from outside the services, as a client of the published port would.
+# Query from outside the containers, as a client of the published port would.
 output=$("$overlay" --leader 10.77.23.1:60051 sql "SELECT count(*) FROM season" | tail -1)
 [ "$output" = "$rows" ] || { echo "from outside there are $output rows, not $rows"; exit 1; }
 ip netns pids overlay-a | xargs kill -9
-[ "$(count b)" = "$rows" ] || { echo "without A there are $(count b) rows, not $rows"; exit 1; }
-echo "all $rows rows are available after A was killed"
-eventually "A is back" all_ready
+[ "$(count b)" = "$rows" ] || { echo "without the founder there are $(count b) rows, not $rows"; exit 1; }
+echo "all $rows rows are available after the founder was killed"
+eventually "the founder is back" all_ready
 [ "$(count a)" = "$rows" ]
 echo "containers: passed"

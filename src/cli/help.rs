@@ -16,7 +16,7 @@ const COMMAND_GROUPS: [(&str, &[&str]); 6] = [
 ];
 
 /// Options that `-h` omits in every command.
-const RARE_OPTIONS: [&str; 24] = [
+const RARE_OPTIONS: [&str; 25] = [
     "leader",
     "forwarding-strategy",
     "async-forwarding",
@@ -27,6 +27,7 @@ const RARE_OPTIONS: [&str; 24] = [
     "host-cache",
     "dataset-root",
     "clients-insecure",
+    "replicas",
     "plaintext",
     "log-to-stderr",
     "while-stdin-open",

@@ -105,8 +105,9 @@ pub struct NodeArgs {
     pub id: Option<String>,
     /// Join the cluster of the node at this address; needs no configuration
     ///
-    /// The host name may resolve to several nodes. `overlay cluster join-token` prints the value. The token is optional
-    /// only for the same user on loopback, on Linux. Pass a token in the environment, where other users cannot see it.
+    /// `overlay cluster join-token` prints the value. Pass it in the environment, where other users cannot see it. The
+    /// token is optional with the cluster key, and for the same user on loopback, on Linux. Nodes that share the key
+    /// and a host name that lists them all can run the same command: one of them starts the cluster.
     #[arg(long, env = "OVERLAY_JOIN", hide_env_values = true, value_name = "HOST:PORT#TOKEN")]
     pub join: Option<String>,
     /// Address that other nodes connect to, if it differs from the listening address
@@ -122,8 +123,11 @@ pub struct NodeArgs {
     #[arg(long)]
     pub plaintext: bool,
     /// In a new cluster with --plaintext, accept queries from any host
-    #[arg(long, conflicts_with = "join")]
+    #[arg(long)]
     pub clients_insecure: bool,
+    /// In a new cluster, the number of nodes that store each partition [default: 2]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1000))]
+    pub replicas: Option<u32>,
     #[command(flatten)]
     pub overrides: OverrideArgs,
     /// Write the log to stderr instead of logs/ID.log

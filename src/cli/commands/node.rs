@@ -69,9 +69,8 @@ pub fn run(global_args: &GlobalArgs, arguments: &NodeArgs) -> Result<Exit, CliEr
         .enable_all()
         .build()
         .map_err(CliError::context("cannot start the node's threads"))?;
-    let outcome = start(global_args, arguments, &runtime, target, id).and_then(|(node, target, id)| {
-        runtime.block_on(serve(node, global_args, &target, &id, log_path, arguments.while_stdin_open))
-    });
+    let outcome = start(global_args, arguments, &runtime, target, id)
+        .and_then(|(node, target, id)| runtime.block_on(serve(node, global_args, &target, &id, log_path, arguments)));
     shut_down(runtime);
     if let Err(error) = &outcome {
         tracing::error!("{error:?}");
@@ -91,6 +90,7 @@ fn start(
     loop {
         let environment = Environment { console: overlay_console::FILES, ..Environment::system() };
         let config = Arc::clone(&target.config);
+        unconfigured::discovery::release_port();
         // A node that waits for its disk would not notice that its parent has gone.
         let started = if arguments.while_stdin_open {
             runtime.block_on(Node::start(config, &id, environment))
@@ -143,9 +143,10 @@ fn resolve_configured_node(global_args: &GlobalArgs, arguments: &NodeArgs) -> Re
         let message = format!("{file} defines several nodes, but no node id was specified");
         return Err(CliError::new(Exit::USAGE, message).hint(format!("pass --id with one of: {ids}")));
     };
-    if arguments.team.is_some() || arguments.data.is_some() || arguments.plaintext || arguments.clients_insecure {
+    let has_values = arguments.team.is_some() || arguments.data.is_some() || arguments.replicas.is_some();
+    if has_values || arguments.plaintext || arguments.clients_insecure {
         let message = format!(
-            "--team, --data, --plaintext and --clients-insecure apply only to nodes without a configuration, but \
+            "--team, --data, --replicas, --plaintext and --clients-insecure apply only to nodes without a configuration, but \
                  {id} is defined in {file}"
         );
         return Err(CliError::new(Exit::USAGE, message).hint("edit the configuration file, or use --dataset-root"));
@@ -163,10 +164,13 @@ async fn serve(
     target: &Target,
     id: &NodeId,
     log_path: Option<PathBuf>,
-    while_stdin_open: bool,
+    arguments: &NodeArgs,
 ) -> Result<(), CliError> {
     let to_cli_error = |error: overlay_node::NodeError| target.node_error(&error);
     node.enable_memory_monitor();
+    if let Some(name) = unconfigured::discovery::shared_name(arguments) {
+        node.watch_name(name);
+    }
     // Other members would report a node that does not start.
     if target.config.processes.len() == 1 {
         let path = global_args.config_path();
@@ -201,7 +205,7 @@ async fn serve(
     let graceful = tokio::select! {
         shutdown = node.run() => shutdown.map_err(to_cli_error)?,
         _ = termination_signal => true,
-        () = stdin_closed(), if while_stdin_open => true,
+        () = stdin_closed(), if arguments.while_stdin_open => true,
     };
     let retired_dir = node.retired_directory();
     tracing::info!(graceful, "draining");

@@ -54,7 +54,7 @@ pub fn create(arguments: &NodeArgs) -> Result<NodeAddress, CliError> {
             "fairness_strategy": "fair_queue",
         },
         // Takes effect once other nodes join.
-        "replicas": 2,
+        "replicas": arguments.replicas.unwrap_or(2),
         "tls": installed_tls_dir().is_some(),
         "plaintext": arguments.plaintext,
         "clients_insecure": arguments.clients_insecure,

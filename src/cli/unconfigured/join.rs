@@ -28,18 +28,29 @@ use crate::cli::target::{self, Target};
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of peers to contact, counting both resolved addresses and previously known members.
 const PEERS_MAX: usize = 32;
-/// Timeout for a join request. It allows time for the Leader to probe this node's previous address and to notify the
-/// other members.
-const JOIN_TIMEOUT: Duration = Duration::from_secs(15);
+/// The delay before each further peer is contacted, so that a cluster that responds receives few calls.
+const PEER_DELAY: Duration = Duration::from_millis(200);
+/// Timeout for a member's join request. It allows time for the Leader to probe this node's previous address and to
+/// notify the other members.
+const REJOIN_TIMEOUT: Duration = Duration::from_secs(15);
+/// Timeout for a new node's request, which may be one of hundreds. The Leader undoes an abandoned admission.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a new node waits for a cluster that is starting or changing its Leader.
 const LEADER_WAIT_MAX: Duration = Duration::from_secs(20);
-const RETRY_DELAY: Duration = Duration::from_millis(250);
+/// How long it waits instead if other nodes are known to be there.
+pub(super) const BUSY_WAIT_MAX: Duration = Duration::from_secs(300);
+const RETRY_DELAY_MIN: Duration = Duration::from_millis(250);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(4);
 
 /// Joins a cluster and returns the configuration and id of this node.
 ///
 /// `invitation` is `HOST:PORT`, followed by `#TOKEN` or `#KEY` if the cluster has a key. Without an invitation, the
-/// node rejoins its previous cluster.
-pub fn join(arguments: &NodeArgs, invitation: Option<&str>) -> Result<(Config, NodeId), CliError> {
+/// node rejoins its previous cluster. `contacts` replace the addresses of `HOST`; a node runs at the first, if any.
+pub fn join(
+    arguments: &NodeArgs,
+    invitation: Option<&str>,
+    contacts: &[SocketAddr],
+) -> Result<(Config, NodeId), CliError> {
     let (peer_address, secret) = invitation.map_or(("", ""), |text| text.split_once('#').unwrap_or((text, "")));
     let tls_dir = local_state::installed_tls_dir();
     let requires_tls = peer_address.starts_with(TLS_SCHEME)
@@ -51,7 +62,9 @@ pub fn join(arguments: &NodeArgs, invitation: Option<&str>) -> Result<(Config, N
             error.hint("run `overlay cluster tls init HOST` on the first host, and copy the files that it names")
         );
     }
-    let resolved = if peer_address.is_empty() { Ok(Vec::new()) } else { resolve(peer_address) };
+    let resolved =
+        if peer_address.is_empty() || !contacts.is_empty() { Ok(contacts.to_vec()) } else { resolve(peer_address) };
+    let wait_max = if contacts.is_empty() { LEADER_WAIT_MAX } else { BUSY_WAIT_MAX };
     let key = ClusterKey::parse(secret).unwrap_or_else(local_state::key);
     let requested_id = arguments.id.as_deref().map(NodeId::from);
     let matches_id = |record: &JoinRecord| requested_id.as_ref().is_none_or(|requested| *requested == record.id);
@@ -71,8 +84,10 @@ pub fn join(arguments: &NodeArgs, invitation: Option<&str>) -> Result<(Config, N
             local_state::rename_node_dir(&previous.id, previous.listening_port(), previous.listening_port())?;
         }
         let mut peers: Vec<String> = match (&resolved, &previous) {
-            // The certificate is for the name, not for the addresses that it resolves to.
-            (Ok(resolved), _) if tls_dir.is_some() && !resolved.is_empty() => vec![peer_address.to_owned()],
+            // The certificate may be for the name, and not for the addresses that it resolves to.
+            (Ok(resolved), _) if tls_dir.is_some() && !resolved.is_empty() => {
+                contacts.iter().map(SocketAddr::to_string).chain([peer_address.to_owned()]).collect()
+            }
             (Ok(resolved), _) => resolved.iter().map(SocketAddr::to_string).collect(),
             // The host name may no longer resolve because its nodes are gone, so rely on the stored peers.
             (Err(_), Some(_)) => Vec::new(),
@@ -102,7 +117,8 @@ pub fn join(arguments: &NodeArgs, invitation: Option<&str>) -> Result<(Config, N
             token: Some(secret.to_owned()),
             contact: None,
         };
-        let response = runtime.block_on(request_join_with_retry(&peers, application, &access, must_share_key));
+        let response =
+            runtime.block_on(request_join_with_retry(&peers, application, &access, must_share_key, wait_max));
         let (record, key) = match (response, &previous) {
             (Ok((acceptance, leader)), _) => {
                 eprintln!("{} joins team {} of the cluster led by {leader}", acceptance.id, acceptance.team);
@@ -157,6 +173,7 @@ async fn request_join_with_retry(
     application: JoinApplication,
     access: &ClusterAccess,
     must_share_key: bool,
+    mut wait_max: Duration,
 ) -> Result<(JoinAcceptance, String), Failure> {
     if peers.is_empty() {
         return Err(Failure::without_reason(
@@ -164,18 +181,25 @@ async fn request_join_with_retry(
             "no address is known for the cluster; use `overlay node --join HOST:PORT`",
         ));
     }
-    let deadline = Instant::now() + LEADER_WAIT_MAX;
-    let mut has_reported = false;
+    let started = Instant::now();
+    let mut delay = RETRY_DELAY_MIN;
     loop {
-        match request_join(peers, &application, access, must_share_key).await {
-            Err(failure) if application.id.is_none() && is_transient(&failure) && Instant::now() < deadline => {
-                if !std::mem::replace(&mut has_reported, true) {
-                    eprintln!("waiting up to {} s for a Leader at {}", LEADER_WAIT_MAX.as_secs(), peers.join(", "));
-                }
-                sleep(RETRY_DELAY).await;
-            }
+        let failure = match request_join(peers, &application, access, must_share_key).await {
+            Err(failure) if application.id.is_none() && is_transient(&failure) => failure,
             outcome => return outcome,
+        };
+        // A cluster that responds is worth waiting for, unless it needs an operator.
+        if failure.node.is_some() && failure.reason != Some(Reason::NoMajority) {
+            wait_max = BUSY_WAIT_MAX;
         }
+        if started.elapsed() >= wait_max {
+            return Err(failure);
+        }
+        if delay == RETRY_DELAY_MIN {
+            eprintln!("waiting up to {} s for a Leader at {}", wait_max.as_secs(), peers.join(", "));
+        }
+        sleep(delay.mul_f64(0.5 + fastrand::f64())).await;
+        delay = RETRY_DELAY_MAX.min(delay * 2);
     }
 }
 
@@ -195,7 +219,8 @@ async fn request_join(
         let rejection = client.node().control(Default::default(), CALL_TIMEOUT).await.err();
         rejection.filter(|failure| failure.reason == Some(Reason::ClusterKey)).map_or(Ok(()), Err)
     };
-    let probe = async |peer: &String| {
+    let probe = async |position: u32, peer: &String| {
+        sleep(PEER_DELAY * position).await;
         let client = access.client(&[peer]);
         let status = match client.status(CALL_TIMEOUT).await {
             // A join token does not reveal the status. It is valid only at the Leader, whose address accompanies it.
@@ -208,10 +233,12 @@ async fn request_join(
         };
         check_key(&client).await.map(|()| (status, client))
     };
-    let ((status, responder), _) = select_ok(peers.iter().map(|peer| probe(peer).boxed_local())).await?;
+    let probes = (0..).zip(peers).map(|(position, peer)| probe(position, peer).boxed_local());
+    let ((status, responder), _) = select_ok(probes).await?;
+    let join_timeout = if application.id.is_some() { REJOIN_TIMEOUT } else { JOIN_TIMEOUT };
     let join = async |client: &Client, contact| {
         let application = JoinApplication { contact, ..application.clone() };
-        let result = timeout(JOIN_TIMEOUT, client.node().members().join(application)).await;
+        let result = timeout(join_timeout, client.node().members().join(application)).await;
         result.unwrap_or_else(|_| Err(Failure::new(Reason::Timeout, format!("{} did not respond", client.address()))))
     };
     let Some(status) = status else { return Ok((join(&responder, None).await?, responder.address().to_owned())) };
@@ -232,7 +259,7 @@ async fn request_join(
 }
 
 /// Resolves a name to all of its addresses, since several nodes may share one name.
-fn resolve(name: &str) -> std::io::Result<Vec<SocketAddr>> {
+pub(super) fn resolve(name: &str) -> std::io::Result<Vec<SocketAddr>> {
     let addresses: Vec<SocketAddr> = name.to_socket_addrs()?.collect();
     if addresses.is_empty() {
         Err(std::io::Error::other("the host name resolves to no address"))
@@ -241,7 +268,7 @@ fn resolve(name: &str) -> std::io::Result<Vec<SocketAddr>> {
     }
 }
 
-fn invalid_address_error(name: &str, error: &std::io::Error) -> CliError {
+pub(super) fn invalid_address_error(name: &str, error: &std::io::Error) -> CliError {
     CliError::with_cause(Exit::USAGE, format!("invalid node address {name:?}"), error)
         .hint("use HOST:PORT, or HOST:PORT#TOKEN as printed by `overlay cluster join-token`")
 }
@@ -260,16 +287,18 @@ fn choose_address(
         let JoinRecord { host, port, listens_at: bind_address, .. } = record.clone();
         return Ok(NodeAddress { host, port, bind_address });
     }
-    // Connecting a UDP socket sends nothing; it only makes the OS select a route.
-    let local_ip_for = |peer: &String| {
-        let remote = peer.to_socket_addrs().ok()?.next()?;
-        let wildcard_address = if remote.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
-        let socket = UdpSocket::bind(wildcard_address).ok()?;
-        socket.connect(remote).ok()?;
-        Some(socket.local_addr().ok()?.ip())
-    };
+    let route = |peer: &String| local_ip_for(peer.to_socket_addrs().ok()?.next()?);
     let previous_host = || previous.and_then(|record| record.host.parse().ok());
-    let host: IpAddr = peers.iter().find_map(local_ip_for).or_else(previous_host).unwrap_or(Ipv4Addr::LOCALHOST.into());
+    let host: IpAddr = peers.iter().find_map(route).or_else(previous_host).unwrap_or(Ipv4Addr::LOCALHOST.into());
     NodeAddress::with_free_port(host, previous.map(|record| record.port))
         .map_err(CliError::context(format!("cannot find a free port on {host} for the node")))
+}
+
+/// Returns the address of the local interface that routes to `remote`.
+pub(super) fn local_ip_for(remote: SocketAddr) -> Option<IpAddr> {
+    let wildcard_address = if remote.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
+    let socket = UdpSocket::bind(wildcard_address).ok()?;
+    // Connecting a UDP socket sends nothing; it only makes the OS select a route.
+    socket.connect(remote).ok()?;
+    Some(socket.local_addr().ok()?.ip())
 }

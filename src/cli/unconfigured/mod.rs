@@ -2,8 +2,10 @@
 //!
 //! - [`bootstrap`] creates a new cluster, or resumes the one created in this directory.
 //! - [`join`] joins or rejoins another cluster.
+//! - [`discovery`] chooses between the two for nodes that share a DNS name.
 
 mod bootstrap;
+pub mod discovery;
 mod join;
 
 use std::io::ErrorKind;
@@ -54,9 +56,12 @@ pub fn resolve_node(arguments: &NodeArgs) -> Result<(Target, NodeId), CliError> 
     state_format::check_all_nodes(&state_path()).map_err(CliError::failed)?;
     local_state::save_key_from_env(&state_path())?;
     let (mut config, id) = match &arguments.join {
-        Some(invitation) => join::join(arguments, Some(invitation))?,
+        Some(invitation) => match discovery::shared_name(arguments) {
+            Some(name) => discovery::start(arguments, name)?,
+            None => join::join(arguments, Some(invitation), &[])?,
+        },
         None if local_state::generated_config_path().exists() => bootstrap::resume(arguments)?,
-        None if record::exists() => join::join(arguments, None)?,
+        None if record::exists() => join::join(arguments, None, &[])?,
         None => record::check_readable().and_then(|()| bootstrap::start_new(arguments))?,
     };
     target::apply_overrides(&mut config, &arguments.overrides)?;

@@ -170,6 +170,28 @@ fn the_first_node_can_die_and_nodes_restart_in_any_order_at_new_addresses() {
 }
 
 #[test]
+fn nodes_that_join_the_same_name_form_one_cluster_and_resume_it() {
+    let listed = Host::new();
+    let unlisted = Host::new();
+    let port = free_port();
+    let name = format!("localhost:{port}");
+    let address = format!("127.0.0.1:{port}");
+    let variables = [("OVERLAY_KEY", CLUSTER_KEY)];
+    // This node starts first, but may not found the cluster.
+    let mut command = unlisted.command(&["node", "--join", &name]);
+    let member = Process::start(command.envs(variables), "the unlisted node".to_owned());
+    let arguments = ["--join", &name, "--advertise", &address];
+    let (founder, _) = listed.start_node(&arguments, &variables);
+    listed.wait_until_replicated(2);
+    assert!(member.stderr_text().contains("N2 joins"), "{}", member.stderr_text());
+
+    kill(founder);
+    let (founder, _) = listed.start_node(&arguments, &variables);
+    assert!(founder.stderr_text().contains("N1 serves at"), "{}", founder.stderr_text());
+    listed.wait_until_replicated(2);
+}
+
+#[test]
 fn a_cloned_state_directory_is_rejected() {
     let first = Host::new();
     let second = Host::new();

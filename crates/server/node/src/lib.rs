@@ -53,6 +53,7 @@ use overlay_engine::storage::store::Store;
 use overlay_host::HostDirectory;
 use overlay_membership::context::NodeContext;
 use overlay_rpc::adopted_links::AdoptedLinks;
+use overlay_rpc::dialer::Dialer;
 use overlay_rpc::peer_link::PeerLink;
 use overlay_rpc::server;
 use overlay_runtime::key_file;
@@ -105,6 +106,7 @@ pub struct Node {
     context: Arc<NodeContext>,
     runner: Arc<QueryRunner>,
     adopted_links: Arc<AdoptedLinks>,
+    dialer: Dialer,
     received_writes: Arc<ReceivedWrites>,
     health: server::Health,
     tasks: JoinSet<Result<(), NodeError>>,
@@ -142,6 +144,12 @@ impl Node {
     /// Sets how this node runs the commands that the console requests. Only the first call has an effect.
     pub fn set_command_line(&self, command_line: monitor::operator::CommandLine) {
         let _ = self.operator.command_line.set(command_line);
+    }
+
+    /// Starts looking for moved members, and for a second cluster, at the addresses of `NAME:PORT`.
+    pub fn watch_name(&mut self, name: &str) {
+        let task = members::name_watch::watch_name(Arc::clone(&self.context), self.dialer.clone(), name.to_owned());
+        self.tasks.spawn(async move { match task.await {} });
     }
 
     /// Counts all of the process's memory against this node's limits. Call this only if the process runs no other node.

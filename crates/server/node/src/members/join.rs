@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use overlay_cluster::routing::member_table::MEMBERS_MAX;
 use overlay_cluster::routing::{JoinState, JoinedNode, JoinedNodes};
 use overlay_cluster::tokens::AccessToken;
 use overlay_config::{is_loopback, is_name};
@@ -22,18 +23,17 @@ use overlay_transport::services::{
     ForceOutcome, Hello, JoinAcceptance, JoinApplication, KeyRotation, LeaveOutcome, MemberService,
 };
 
+use super::applicants::Applicants;
 use super::identity::is_id_in_use;
 use super::leave::DepartureManager;
 use super::token_requests;
-
-/// The maximum number of joined members at any one time.
-const MEMBERS_MAX: usize = 500;
 
 /// Serves the calls that add and remove members, rotate the cluster key and manage access tokens.
 pub struct MemberManager {
     pub node: Arc<NodeContext>,
     pub key_rotator: KeyRotator,
     pub departures: Arc<DepartureManager>,
+    pub applicants: Arc<Applicants>,
     pub dialer: Dialer,
     /// Held from choosing an id until it is in the member table.
     pub admission_lock: tokio::sync::Mutex<()>,
@@ -66,20 +66,6 @@ impl MemberManager {
         let members = self.node.membership.topology().data_members();
         let member_count = |team: &Team| members.values().filter(|other| *other == team).count();
         self.node.membership.config().team_ranges().into_keys().min_by_key(|team| (member_count(team), team.clone()))
-    }
-
-    /// Chooses the neighbours of a node: one that it has reached, and its team leader if that is alive.
-    ///
-    /// With a link to its team leader only, the node would be cut off whenever that fails, so it would be given no
-    /// replicas that must survive that failure.
-    fn neighbors_for(&self, team: &Team, contact: Option<NodeId>) -> Vec<NodeId> {
-        let membership = &self.node.membership;
-        let reached = contact.filter(|id| membership.is_alive(id)).unwrap_or_else(|| membership.me().clone());
-        let team_leader = &membership.config().initial_neighbor(team).id;
-        if *team_leader == reached || !membership.is_alive(team_leader) {
-            return vec![reached];
-        }
-        vec![reached, team_leader.clone()]
     }
 
     /// Checks that a restarted node may have its id again.
@@ -195,9 +181,11 @@ impl MemberService for MemberManager {
             (None, Some(name)) => self.check_requested_id(name)?,
             (None, None) => {}
         }
-        let joined = membership.joined_nodes();
         let is_rejoining = id.is_some();
-        let id = id.or(name).map_or_else(|| self.new_id(&joined), Ok)?;
+        // A repeated request replaces the earlier one, whose response may have been lost.
+        let earlier_id = if is_rejoining { None } else { self.applicants.withdraw_at(&host, port) };
+        let joined = membership.joined_nodes();
+        let id = id.or(name).or(earlier_id).map_or_else(|| self.new_id(&joined), Ok)?;
         let admitted_ms = match is_rejoining {
             true => admitted_ms,
             // Later than every other admission, even if an earlier Leader's clock was ahead.
@@ -231,13 +219,17 @@ impl MemberService for MemberManager {
         if let Some(token) = token {
             self.key_rotator.tokens.redeem(&token)?;
         }
-        let neighbors = self.neighbors_for(&team, contact.filter(|contact| *contact != id));
+        // A node that cannot dial the Leader may reach no other member than its contact.
+        let neighbors = Vec::from_iter(contact.filter(|contact| *contact != id && membership.is_alive(contact)));
         // A restart does not cancel a handover.
         let state =
             previous_entry.filter(|_| is_rejoining).map_or(JoinState::Member, |previous_entry| previous_entry.state);
         let entry =
             JoinedNode { admitted_ms, version: 0, state, team: team.clone(), host, port, neighbors: neighbors.clone() };
-        membership.update_member(id.clone(), entry)?;
+        membership.update_member(id.clone(), entry.clone())?;
+        // A node that replaces a dead member stays, because that member may have had replicas.
+        let is_new = !is_rejoining && previous_entry.is_none();
+        let mut admission = is_new.then(|| self.applicants.admit(&id, entry));
         drop(admission_guard);
         if is_rejoining {
             membership.wait_until_propagated(&id).await;
@@ -251,6 +243,9 @@ impl MemberService for MemberManager {
         };
         let key = key_file::read_hex(config).map_err(|error| self.node.fail(Reason::Storage, error.to_string()))?;
         let shared_config = config.to_shared_json(&membership.joined_nodes(), address_of);
+        if let Some(admission) = &mut admission {
+            admission.is_accepted = true;
+        }
         Ok(JoinAcceptance { id, team, neighbors, shared_config, key })
     }
 

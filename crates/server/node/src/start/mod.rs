@@ -109,7 +109,8 @@ impl Node {
         }
         links.spawn_tasks(&mut tasks, &foundation);
         tasks.spawn(services.departures.resume_handovers().map(|never| match never {}));
-        tasks.spawn(maintain_identity(Arc::clone(node), links.dialer).map(Err));
+        tasks.spawn(services.applicants.expire().map(|never| match never {}));
+        tasks.spawn(maintain_identity(Arc::clone(node), links.dialer.clone()).map(Err));
         if let Some(faults) = links.faults {
             let config = Arc::clone(config);
             tasks.spawn(async move { match faults.poll_file(config).await {} });
@@ -136,6 +137,7 @@ impl Node {
             context: foundation.node,
             runner,
             adopted_links: links.adopted,
+            dialer: links.dialer,
             received_writes: foundation.received_writes,
             health,
             tasks,

@@ -22,6 +22,7 @@ use crate::air::service::operations::NetworkApi;
 use crate::air::service::public::PublicCache;
 use crate::air::write::devices::DeviceWriter;
 use crate::air::write::instruments::InstrumentCache;
+use crate::members::applicants::Applicants;
 use crate::members::join::MemberManager;
 use crate::members::leave::DepartureManager;
 use crate::monitor::Monitor;
@@ -49,6 +50,7 @@ pub struct Services {
     pub http_routes: Router,
     pub join_tokens: Arc<JoinTokens>,
     pub departures: Arc<DepartureManager>,
+    pub applicants: Arc<Applicants>,
     pub alerts: Arc<Alerts>,
     pub jobs: Arc<Jobs>,
     pub status_view: StatusView,
@@ -112,6 +114,7 @@ impl Services {
         let join_tokens = Arc::new(JoinTokens::new(Arc::clone(node)));
         let members = Arc::new(member_manager(foundation, links, &join_tokens));
         let departures = Arc::clone(&members.departures);
+        let applicants = Arc::clone(&members.applicants);
         let importer: Imports =
             Arc::new(Importer::new(Arc::clone(writer), Arc::clone(live), Arc::clone(connector), key.clone()));
         let instruments = Arc::new(InstrumentCache::new(Arc::clone(node), Arc::clone(connector), key.clone()));
@@ -202,7 +205,18 @@ impl Services {
             .merge(http_routes.clone());
         let routes = frontends.merge(mesh::routes(&runner.mesh)).merge(relay::routes(&links.dialer));
         let endpoints = Endpoints { peers, clients, routes, importer, device_routes, devices };
-        Services { endpoints, http_routes, join_tokens, departures, alerts, jobs, status_view, log, operator }
+        Services {
+            endpoints,
+            http_routes,
+            join_tokens,
+            departures,
+            applicants,
+            alerts,
+            jobs,
+            status_view,
+            log,
+            operator,
+        }
     }
 }
 
@@ -232,6 +246,7 @@ fn member_manager(foundation: &Foundation, links: &Links, tokens: &Arc<JoinToken
         node: Arc::clone(node),
         key_rotator,
         departures: Arc::new(DepartureManager::new(Arc::clone(node), dialer.clone(), data.clone())),
+        applicants: Arc::new(Applicants::new(Arc::clone(node))),
         dialer: dialer.clone(),
         admission_lock: Default::default(),
     }
