@@ -240,7 +240,11 @@ release_checks() {
     ## Fails if a one-row write takes a second during a large UPDATE of another table.
     release isolation with_release python3 -B benches/isolation.py --overlay "$target/release/overlay" --seconds-max 1
 
-    ## Runs the six services of the Compose file, without a container engine. Requires root.
+    ## Forms, splits and decimates a simulated cluster of 1,000 nodes, and prints the costs of idling and of a lease.
+    release thousand-nodes with OVERLAY_NODES=16,100,1000 cargo_tests 1 --release -p overlay-membership --test scale -- --nocapture
+    ## Starts 100 nodes with one command, and kills ten under load. Requires root and the real data.
+    release many-hosts with_namespaces with_release with_real_data many_hosts
+    ## Runs six containers of the Compose file's service, without a container engine. Requires root.
     release containers with_namespaces with_release containers
     ## Builds the release files, or takes the programs in PROGRAM_DIR, and tests each in a clean root. Requires root.
     release packages with_namespaces packages
@@ -572,6 +576,12 @@ live_writes() {
     need_debian influxd influxdb
     need_debian victoria-metrics victoria-metrics
     python3 -B benches/live.py --overlay "$target/release/overlay" --rounds 3 --seconds 1 --rows 6000000 --peer-rows 600000
+}
+
+many_hosts() {
+    mkdir -p "$target/tmp"
+    "$target/release/overlay" sql --local "SELECT * FROM observations" -o "$target/tmp/season.parquet"
+    tests/many_hosts.py "$target/release/overlay" "$target/tmp/season.parquet"
 }
 
 containers() {
