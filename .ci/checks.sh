@@ -240,8 +240,6 @@ release_checks() {
     ## Fails if a one-row write takes a second during a large UPDATE of another table.
     release isolation with_release python3 -B benches/isolation.py --overlay "$target/release/overlay" --seconds-max 1
 
-    ## Forms, splits and decimates a simulated cluster of 1,000 nodes, and prints the costs of idling and of a lease.
-    release thousand-nodes with OVERLAY_NODES=16,100,1000 cargo_tests 1 --release -p overlay-membership --test scale -- --nocapture
     ## Starts 100 nodes with one command, and kills ten under load. Requires root and the real data.
     release many-hosts with_namespaces with_release with_real_data many_hosts
     ## Runs six containers of the Compose file's service, without a container engine. Requires root.

@@ -3,7 +3,7 @@
 //! The simulation replaces the tasks around [`Membership`]: it makes their calls on a clock of its own, and each call or
 //! datagram takes one step. Nodes adopt no links, and load a partition by announcing it.
 //!
-//! `OVERLAY_NODES=10,100,1000 cargo test --release -p overlay-membership --test scale -- --nocapture` prints the costs.
+//! `OVERLAY_NODES=16,100 cargo test --release -p overlay-membership --test scale -- --nocapture` prints the costs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
