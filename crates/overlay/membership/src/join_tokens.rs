@@ -27,7 +27,7 @@ const TOKEN_LIFETIME: Duration = Duration::from_secs(3600);
 /// The maximum number of unused tokens. Issuing another one evicts the oldest.
 const TOKENS_MAX: usize = 100;
 const WATCH_INTERVAL: Duration = Duration::from_millis(250);
-/// The same while there is no token to discard.
+/// The interval between checks while no join token exists.
 const IDLE_WATCH_INTERVAL: Duration = Duration::from_secs(1);
 /// The longest gap between two checks that does not count as a pause. Neighbours drop a silent link after 4 s.
 const PAUSE_MAX: Duration = Duration::from_secs(3);

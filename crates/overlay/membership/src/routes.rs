@@ -27,10 +27,10 @@ const SPARSE_LINKS_MAX: usize = 12;
 const NEAR_MS_MAX: u64 = 10;
 /// The time between two heartbeats on a link.
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
-/// The same in a dense cluster, unless the link is in doubt. Probes notice a failed member sooner.
+/// The heartbeat interval in a dense cluster, where probes detect most failures first.
 pub(crate) const DENSE_HEARTBEAT_INTERVAL: Duration = Duration::from_secs(8);
 /// The least time between two calls on a link while the graph keeps changing, for each member, and the limit of that. Each
-/// change costs every node time in proportion to the members, so many must share a call.
+/// node processes a change in time proportional to the cluster size, so changes are batched.
 const CHURN_GAP_PER_MEMBER: Duration = Duration::from_micros(1_500);
 const CHURN_GAP_MAX: Duration = Duration::from_millis(300);
 /// For how long after a change the graph counts as changing.
@@ -187,7 +187,7 @@ impl Membership {
         *leader == self.me || leader == member || *member == self.me || state.takes_part(member)
     }
 
-    /// Returns whether the cluster has so many links that most of them are used sparingly.
+    /// Returns whether the cluster is dense: it has more than `SPARSE_LINKS_MAX` links.
     pub fn is_dense(&self) -> bool {
         self.lock().routes.is_dense
     }

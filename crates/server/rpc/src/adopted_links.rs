@@ -24,7 +24,7 @@ use crate::peer_link::PeerLinks;
 
 /// How often a node checks whether it is cut off from the Leader.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// The same for a single node, which only waits for others to join, and in a dense cluster, which has other paths.
+/// The interval between those checks on a single node, and in a dense cluster, which has redundant paths.
 const SLOW_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A node's dynamic links, whichever end opened them. There is at most one per member.

@@ -427,7 +427,7 @@ impl Announcements {
                 entry.reachability = Reachability::UnreachableSince(now);
             }
         }
-        // Whoever has seen this version may have seen it before the nodes were marked.
+        // Invalidate caches that were built before the reachability was updated.
         self.graph_version += 1;
         if !restored.is_empty() {
             self.begin_graph_version();

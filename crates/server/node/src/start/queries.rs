@@ -39,7 +39,7 @@ use crate::write::queues::Queues;
 
 /// The interval between checks for overdue queries.
 const EXPIRE_INTERVAL: Duration = Duration::from_millis(100);
-/// The same on a node without work, which would otherwise spend most of its CPU time on waking up.
+/// The interval between those checks on an idle node. It is longer to save the CPU time of wakeups.
 const IDLE_EXPIRE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Builds the query runner, with its threads and spill directories.
