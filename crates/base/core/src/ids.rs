@@ -1,37 +1,95 @@
 //! Identifiers of nodes, teams, roles and links.
 
+use std::cmp::Ordering;
 use std::fmt;
+use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// The configured id of a node, such as `A`. Cheap to clone.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(transparent)]
-pub struct NodeId(Arc<str>);
+const PREFIX_BYTES: usize = size_of::<u64>();
+
+/// The configured id of a node, such as `A`. Cheap to clone, and ordered like its text.
+#[derive(Clone)]
+pub struct NodeId {
+    /// The first bytes of the text, padded with zeros. Comparing ids is most of the work of membership in a large
+    /// cluster, and this usually decides without reading the text.
+    prefix: u64,
+    text: Arc<str>,
+}
 
 impl NodeId {
     /// Returns the id as written in the configuration.
     pub fn as_str(&self) -> &str {
-        &self.0
+        &self.text
     }
 }
 
 impl From<&str> for NodeId {
     fn from(id: &str) -> NodeId {
-        NodeId(id.into())
+        let mut prefix = [0; PREFIX_BYTES];
+        let length = id.len().min(PREFIX_BYTES);
+        prefix[..length].copy_from_slice(&id.as_bytes()[..length]);
+        NodeId { prefix: u64::from_be_bytes(prefix), text: id.into() }
+    }
+}
+
+impl Ord for NodeId {
+    #[inline]
+    fn cmp(&self, other: &NodeId) -> Ordering {
+        if self.prefix != other.prefix {
+            return self.prefix.cmp(&other.prefix);
+        }
+        if self.text.len().min(other.text.len()) <= PREFIX_BYTES {
+            return self.text.len().cmp(&other.text.len());
+        }
+        self.text.cmp(&other.text)
+    }
+}
+
+impl PartialOrd for NodeId {
+    #[inline]
+    fn partial_cmp(&self, other: &NodeId) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl PartialEq for NodeId {
+    #[inline]
+    fn eq(&self, other: &NodeId) -> bool {
+        self.cmp(other).is_eq()
+    }
+}
+
+impl Eq for NodeId {}
+
+impl Hash for NodeId {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.text.hash(state);
+    }
+}
+
+impl Serialize for NodeId {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(&self.text)
+    }
+}
+
+impl<'de> Deserialize<'de> for NodeId {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<NodeId, D::Error> {
+        Ok(String::deserialize(deserializer)?.as_str().into())
     }
 }
 
 impl fmt::Display for NodeId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(&self.0)
+        f.pad(&self.text)
     }
 }
 
 impl fmt::Debug for NodeId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
+        f.write_str(&self.text)
     }
 }
 
@@ -120,5 +178,21 @@ impl Link {
 impl fmt::Display for Link {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}-{}", self.low, self.high)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ids_compare_like_their_text() {
+        let texts =
+            ["", "A", "A\0", "A\0B", "N10", "N9", "laptop-1", "laptop-10", "laptop-2", "laptop-100", "laptop-11", "é"];
+        for a in texts {
+            for b in texts {
+                assert_eq!(NodeId::from(a).cmp(&b.into()), a.cmp(b), "{a:?} and {b:?}");
+            }
+        }
     }
 }
