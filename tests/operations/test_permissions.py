@@ -4,6 +4,7 @@ import datetime
 import json
 
 import pytest
+from launcher import wait_until
 
 from .clients import ClientTest, call_options, statement
 from .support import TOTAL, TOTAL_SQL
@@ -240,8 +241,14 @@ class Permissions(ClientTest):
     def test_partition_id_does_not_grant_its_rows(self):
         cluster = self.cluster
         cluster.run("import", "readings.csv", "--table", "keyed", "--key", "time,value")
-        partitions = json.loads(self.http("status", self.writer)[1])["partitions"]
-        date, digest = next(row["partition"] for row in partitions if row["table"] == "keyed").split("-")
+
+        def partitions():
+            rows = json.loads(self.http("status", self.writer)[1])["partitions"]
+            return [row["partition"] for row in rows if row["table"] == "keyed"]
+
+        # A majority acknowledges the import without this node.
+        wait_until(partitions)
+        date, digest = partitions()[0].split("-")
         day = (datetime.datetime.strptime(date, "%Y%m%d") - datetime.datetime(1970, 1, 1)).days
         partition = integer(1, 2 * day) + field(2, bytes.fromhex(digest))
         self.assertTrue(first(self.grpc("Tables/DownloadPartition", self.writer, partition)[0], 1))

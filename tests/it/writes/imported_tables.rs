@@ -103,7 +103,8 @@ async fn imports_changes_and_removes_table_in_running_cluster() {
     let first = generate_dataset(cluster.dir(), "first", "20200808", 4, 3);
     let (outcome, sent) =
         add(&cluster_client, &first, table_write("fire", &["smoke"])).await.expect("the table is imported");
-    assert_eq!((outcome.summary.days_added, outcome.summary.version, outcome.nodes_notified), (4, 1, 6));
+    assert_eq!((outcome.summary.days_added, outcome.summary.version), (4, 1));
+    assert!((4..=6).contains(&outcome.nodes_notified), "a majority has the change: {outcome:?}");
     assert!(outcome.replicas == 2 && sent.partitions.load(Ordering::Relaxed) == 4, "{outcome:?}");
     check_rows(&cluster_client, "fire", &[&first.oracle], "immediately after adding").await;
 
@@ -137,14 +138,15 @@ async fn imports_changes_and_removes_table_in_running_cluster() {
     edit(&cluster_client, "fire", TableEdit::Tag { added: tags("west"), removed: tags("smoke") })
         .await
         .expect("the tags are changed");
-    assert_eq!(
-        edit(&cluster_client, "fire", TableEdit::Rename("smoke".into())).await.expect("the table is renamed"),
-        6
-    );
-    // Every node has the full catalog, and has persisted it.
+    let nodes = edit(&cluster_client, "fire", TableEdit::Rename("smoke".into())).await.expect("the table is renamed");
+    assert!((4..=6).contains(&nodes), "{nodes} nodes are not a majority");
     for id in ["B", "F"] {
-        let entries = list(&cluster.client_of(id)).await;
-        assert_eq!((entries.len(), entries[0].0.as_str(), &entries[0].1.tags), (1, "smoke", &tags("west")));
+        wait_until("the nodes outside the majority have the change too", async || {
+            let entries = list(&cluster.client_of(id)).await;
+            let tables = Vec::from_iter(entries.iter().map(|(name, entry)| (name.as_str(), &entry.tags)));
+            if tables == [("smoke", &tags("west"))] { Ok(()) } else { Err(format!("{id} has {tables:?}")) }
+        })
+        .await;
     }
     for (name, pattern) in [("Fire!", "expected a lower-case letter"), ("select@2", "expected a lower-case letter")] {
         let rejected = add(&cluster_client, &first, table_write(name, &[])).await.expect_err("the request is rejected");
@@ -352,7 +354,7 @@ async fn write_gets_all_its_replicas_while_a_member_is_down() {
     let fire = generate_dataset(cluster.dir(), "fire", "20200901", 8, 15);
     cluster.kill("F");
     let (outcome, _) = add(&cluster.client(), &fire, table_write("fire", &[])).await.expect("the table is imported");
-    assert_eq!((outcome.replicas, outcome.nodes_notified), (2, 5));
+    assert!(outcome.replicas == 2 && (4..=5).contains(&outcome.nodes_notified), "{outcome:?}");
 }
 
 /// The first attempt of each write is committed, but its response never reaches the client.
