@@ -44,6 +44,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash, Hasher};
+use std::rc::Rc;
 use std::sync::Arc;
 
 use overlay_core::{Date, NodeId, PartitionId, Team};
@@ -166,7 +167,7 @@ pub fn place(input: &PlacementInput) -> Placement {
     let mut incomplete = Vec::new();
     let mut unplaceable_partitions = Vec::new();
     for partition in partitions {
-        let eligible = eligible_members(input, partition);
+        let eligible = layout.eligible_members(partition);
         if eligible.is_empty() {
             unplaceable_partitions.push(partition.id);
             continue;
@@ -219,13 +220,53 @@ struct Layout<'a> {
     cut_nodes: BTreeMap<&'a NodeId, BTreeSet<NodeId>>,
     fair_shares: BTreeMap<Option<&'a Team>, u64>,
     bytes_placed: BTreeMap<&'a NodeId, u64>,
+    /// All members with their `bytes_placed`, the emptiest first.
+    by_load: BTreeSet<(u64, &'a NodeId)>,
+    /// The members of each team that are not lost. They are the eligible ones for most partitions.
+    available: BTreeMap<Option<&'a Team>, Rc<BTreeSet<&'a NodeId>>>,
 }
 
 impl<'a> Layout<'a> {
     fn new(input: &'a PlacementInput) -> Layout<'a> {
         let teams: BTreeSet<Option<&Team>> = input.members.values().map(Some).chain([None]).collect();
-        let fair_shares = teams.into_iter().map(|team| (team, fair_share(input, team))).collect();
-        Layout { input, cut_nodes: cut_nodes(input), fair_shares, bytes_placed: BTreeMap::new() }
+        let mut fair_shares = BTreeMap::new();
+        let mut available = BTreeMap::new();
+        for team in teams {
+            fair_shares.insert(team, fair_share(input, team));
+            let members = team_members(input, team).filter(|member| !input.lost_members.contains(*member));
+            available.insert(team, Rc::new(members.collect()));
+        }
+        let by_load = input.members.keys().map(|member| (0, member)).collect();
+        Layout { input, cut_nodes: cut_nodes(input), fair_shares, bytes_placed: BTreeMap::new(), by_load, available }
+    }
+
+    /// Returns the members that may store a partition: the members of its team that are not lost and that have its files or
+    /// can fetch them. If there are none, returns the team members that have the files, even if they are lost. A full
+    /// member is included only if it needs no space for the partition, or all are full.
+    fn eligible_members(&self, partition: &PartitionToPlace) -> Rc<BTreeSet<&'a NodeId>> {
+        let input = self.input;
+        let has_files = |member: &&NodeId| partition.nodes_with_files.contains(member);
+        let mut eligible = self.available.get(&partition.team.as_ref()).cloned().unwrap_or_default();
+        if !partition.is_fetchable {
+            Rc::make_mut(&mut eligible).retain(has_files);
+        }
+        if eligible.is_empty() {
+            eligible = Rc::new(team_members(input, partition.team.as_ref()).filter(has_files).collect());
+        }
+        // A member that has the source files can serve the partition without a replica.
+        let has_room = |member: &&NodeId| {
+            input.full_members.get(*member).is_none_or(|stored| stored.contains(&partition.id) || has_files(member))
+        };
+        if !input.full_members.is_empty() && eligible.iter().any(has_room) {
+            Rc::make_mut(&mut eligible).retain(has_room);
+        }
+        eligible
+    }
+
+    fn set_bytes_on(&mut self, member: &'a NodeId, bytes: u64) {
+        let previous = self.bytes_placed.insert(member, bytes).unwrap_or(0);
+        self.by_load.remove(&(previous, member));
+        self.by_load.insert((bytes, member));
     }
 
     fn bytes_on(&self, member: &NodeId) -> u64 {
@@ -254,7 +295,7 @@ impl<'a> Layout<'a> {
     }
 
     fn add(&mut self, partition: &PartitionToPlace, member: &'a NodeId, nodes: &mut Vec<&'a NodeId>) {
-        *self.bytes_placed.entry(member).or_default() += partition.csv_bytes;
+        self.set_bytes_on(member, self.bytes_on(member) + partition.csv_bytes);
         nodes.push(member);
     }
 
@@ -315,8 +356,8 @@ impl<'a> Layout<'a> {
                         && let Some(receiver) = self.receiver(partition, nodes, donor)
                         && self.bytes_on(receiver) <= receiver_bytes_max
                     {
-                        *self.bytes_placed.entry(donor).or_default() -= partition.csv_bytes;
-                        *self.bytes_placed.entry(receiver).or_default() += partition.csv_bytes;
+                        self.set_bytes_on(donor, self.bytes_on(donor) - partition.csv_bytes);
+                        self.set_bytes_on(receiver, self.bytes_on(receiver) + partition.csv_bytes);
                         nodes[position] = receiver;
                     }
                 }
@@ -332,16 +373,15 @@ impl<'a> Layout<'a> {
         // Across a gap of one partition, the two members would only swap their loads.
         let gap_min = (partition.csv_bytes * 3 / 2).max(self.share_for(partition) / 10);
         let others: Vec<&NodeId> = nodes.iter().copied().filter(|node| *node != donor).collect();
+        let eligible = self.eligible_members(partition);
         let is_suitable = |member: &&NodeId| {
-            self.bytes_on(member) + gap_min < self.bytes_on(donor)
+            eligible.contains(member)
                 && !nodes.contains(member)
                 && !self.is_avoided(partition, member)
                 && self.risk(&others, member) <= self.risk(&others, donor)
         };
-        eligible_members(self.input, partition)
-            .into_iter()
-            .filter(is_suitable)
-            .min_by_key(|member| self.bytes_on(member))
+        let emptier = self.by_load.iter().take_while(|(bytes, _)| bytes + gap_min < self.bytes_on(donor));
+        emptier.map(|(_, member)| *member).find(is_suitable)
     }
 }
 
@@ -359,40 +399,17 @@ fn input_digest(input: &PlacementInput) -> u64 {
     hasher.finish()
 }
 
-/// Returns the members that may store a partition: the members of its team that are not lost and that have its files or
-/// can fetch them. If there are none, returns the team members that have the files, even if they are lost. A full
-/// member is included only if it needs no space for the partition, or all are full.
-fn eligible_members<'a>(input: &'a PlacementInput, partition: &PartitionToPlace) -> BTreeSet<&'a NodeId> {
-    let team_members = || {
-        input
-            .members
-            .iter()
-            .filter(|(_, team)| partition.team.as_ref().is_none_or(|owner| owner == *team))
-            .map(|(member, _)| member)
-    };
-    let has_files = |member: &&NodeId| partition.nodes_with_files.contains(member);
-    let is_available = |member: &&NodeId| !input.lost_members.contains(*member);
-    let mut eligible: BTreeSet<&NodeId> =
-        team_members().filter(is_available).filter(|member| partition.is_fetchable || has_files(member)).collect();
-    if eligible.is_empty() {
-        eligible = team_members().filter(has_files).collect();
-    }
-    // A member that has the source files can serve the partition without a replica.
-    let has_room = |member: &&NodeId| {
-        input.full_members.get(*member).is_none_or(|stored| stored.contains(&partition.id) || has_files(member))
-    };
-    if !input.full_members.is_empty() && eligible.iter().any(has_room) {
-        eligible.retain(has_room);
-    }
-    eligible
+/// Iterates over the members of a team, or over all members.
+fn team_members<'a>(input: &'a PlacementInput, team: Option<&Team>) -> impl Iterator<Item = &'a NodeId> {
+    input.members.iter().filter(move |(_, other)| team.is_none_or(|team| *other == team)).map(|(member, _)| member)
 }
 
 /// Returns the team's total bytes times the replication factor, divided by the number of members that are not lost.
 /// Without a team, all bytes and all members count.
 fn fair_share(input: &PlacementInput, team: Option<&Team>) -> u64 {
-    let team_members = || input.members.iter().filter(|(_, other)| team.is_none_or(|team| *other == team));
-    let available_count = team_members().filter(|(member, _)| !input.lost_members.contains(*member)).count();
-    let member_count = if available_count == 0 { team_members().count().max(1) } else { available_count } as u64;
+    let available_count = team_members(input, team).filter(|member| !input.lost_members.contains(*member)).count();
+    let member_count =
+        if available_count == 0 { team_members(input, team).count().max(1) } else { available_count } as u64;
     let bytes = input
         .partitions
         .iter()
