@@ -4,7 +4,6 @@
 //!
 //! Invariant: the graph has no duplicate links and no self-loops.
 
-use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use overlay_core::{Link, NodeId};
@@ -14,85 +13,95 @@ use super::LinkCost;
 /// A set of links. Nodes without links are not represented.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Graph {
-    neighbors: BTreeMap<NodeId, BTreeSet<NodeId>>,
-    /// By caller and then by callee. A link without an entry is free.
-    costs: BTreeMap<NodeId, BTreeMap<NodeId, LinkCost>>,
+    /// The neighbors of each node in id order, each with the cost of its responses to that node.
+    neighbors: BTreeMap<NodeId, Vec<(NodeId, LinkCost)>>,
 }
 
 impl Graph {
     /// Returns the neighbors of `node` in id order.
     pub fn neighbors(&self, node: &NodeId) -> impl Iterator<Item = &NodeId> {
-        self.neighbors.get(node).into_iter().flatten()
+        self.costs_from(node).iter().map(|(neighbor, _)| neighbor)
+    }
+
+    /// Returns the neighbors of `caller` in id order, each with the cost of the responses that it sends to `caller`.
+    pub fn costs_from(&self, caller: &NodeId) -> &[(NodeId, LinkCost)] {
+        self.neighbors.get(caller).map_or(&[], Vec::as_slice)
     }
 
     /// Returns whether the graph contains `link`.
     pub fn contains(&self, link: &Link) -> bool {
         let (low, high) = link.ends();
-        self.neighbors.get(low).is_some_and(|neighbors| neighbors.contains(high))
+        self.neighbors(low).any(|neighbor| neighbor == high)
     }
 
     /// Returns every link once, in sorted order.
     pub fn links(&self) -> impl Iterator<Item = Link> {
         self.neighbors.iter().flat_map(|(low, neighbors)| {
-            neighbors.iter().filter(move |high| low < high).map(move |high| Link::between(low, high))
+            neighbors.iter().filter(move |(high, _)| low < high).map(move |(high, _)| Link::between(low, high))
         })
     }
 
-    /// Adds a link. Returns false if the link was already present or is a self-loop, which is ignored.
+    /// Adds a free link. Returns false if the link was already present or is a self-loop, which is ignored.
     pub fn insert(&mut self, link: Link) -> bool {
         let (low, high) = link.ends();
-        if low == high {
+        if low == high || self.contains(&link) {
             return false;
         }
-        self.neighbors.entry(high.clone()).or_default().insert(low.clone());
-        self.neighbors.entry(low.clone()).or_default().insert(high.clone())
+        for (from, to) in [(low, high), (high, low)] {
+            let neighbors = self.neighbors.entry(from.clone()).or_default();
+            let position = neighbors.partition_point(|(neighbor, _)| neighbor < to);
+            neighbors.insert(position, (to.clone(), LinkCost::default()));
+        }
+        true
     }
 
-    /// Removes all links of a node, with their costs.
+    /// Removes all links of a node.
     pub fn remove_node(&mut self, node: &NodeId) {
-        self.costs.remove(node);
-        for neighbor in self.neighbors.remove(node).unwrap_or_default() {
-            if let Entry::Occupied(mut links) = self.neighbors.entry(neighbor.clone())
-                && links.get_mut().remove(node)
-                && links.get().is_empty()
-            {
-                links.remove();
-            }
-            if let Entry::Occupied(mut costs) = self.costs.entry(neighbor)
-                && costs.get_mut().remove(node).is_some()
-                && costs.get().is_empty()
-            {
-                costs.remove();
-            }
+        for (neighbor, _) in self.neighbors.remove(node).unwrap_or_default() {
+            self.remove_direction(&neighbor, node);
+        }
+    }
+
+    fn remove_direction(&mut self, from: &NodeId, to: &NodeId) {
+        let Some(neighbors) = self.neighbors.get_mut(from) else { return };
+        neighbors.retain(|(neighbor, _)| neighbor != to);
+        if neighbors.is_empty() {
+            self.neighbors.remove(from);
         }
     }
 
     /// Returns the number of links.
     pub fn link_count(&self) -> usize {
-        self.neighbors.values().map(BTreeSet::len).sum::<usize>() / 2
+        self.neighbors.values().map(Vec::len).sum::<usize>() / 2
     }
 
-    /// Sets the cost of the responses that `callee` sends to `caller`.
+    /// Sets the cost of the responses that `callee` sends to `caller`, if they have a link.
     pub fn set_cost(&mut self, caller: &NodeId, callee: &NodeId, cost: LinkCost) {
-        self.costs.entry(caller.clone()).or_default().insert(callee.clone(), cost);
+        let mut neighbors = self.neighbors.get_mut(caller).into_iter().flatten();
+        if let Some((_, stored)) = neighbors.find(|(neighbor, _)| neighbor == callee) {
+            *stored = cost;
+        }
     }
 
     /// Returns the cost of the responses that `callee` sends to `caller`.
     pub fn cost(&self, caller: &NodeId, callee: &NodeId) -> LinkCost {
-        self.costs.get(caller).and_then(|costs| costs.get(callee)).copied().unwrap_or_default()
+        let link = self.costs_from(caller).iter().find(|(neighbor, _)| neighbor == callee);
+        link.map(|(_, cost)| *cost).unwrap_or_default()
     }
 
     /// Returns whether any link has a cost.
     pub fn has_costs(&self) -> bool {
-        !self.costs.is_empty()
+        self.neighbors.values().flatten().any(|(_, cost)| *cost != LinkCost::default())
     }
 
     /// Returns a copy of the graph without the `broken` links.
     pub fn without_links(&self, broken: &BTreeSet<Link>) -> Graph {
-        if broken.is_empty() {
-            return self.clone();
+        let mut graph = self.clone();
+        for (low, high) in broken.iter().map(Link::ends) {
+            graph.remove_direction(low, high);
+            graph.remove_direction(high, low);
         }
-        Graph { costs: self.costs.clone(), ..self.links().filter(|link| !broken.contains(link)).collect() }
+        graph
     }
 
     /// Returns the subgraph induced by the nodes that satisfy `is_up`.

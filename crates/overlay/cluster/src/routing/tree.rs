@@ -26,8 +26,8 @@ impl LeaderTree {
                 continue;
             }
             branches.insert(node.clone(), (parent.clone(), length_ms));
-            for next in graph.neighbors(node).filter(|next| !branches.contains_key(*next)) {
-                queue.push(Reverse((length_ms + graph.cost(node, next).length_ms(), hops + 1, node, next)));
+            for (next, cost) in graph.costs_from(node).iter().filter(|(next, _)| !branches.contains_key(next)) {
+                queue.push(Reverse((length_ms + cost.length_ms(), hops + 1, node, next)));
             }
         }
         branches.remove(leader);
