@@ -7,6 +7,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use overlay_cluster::routing::member_table::MEMBERS_MAX;
+use overlay_cluster::routing::{JoinState, JoinedNode};
 use overlay_config::{Config, HttpPort, JoiningProcess, ProcessConfig};
 use overlay_core::api::reason::Reason;
 use overlay_core::api::status::NodeStatus;
@@ -15,7 +17,7 @@ use overlay_node::NodeError;
 use overlay_rpc::peer_link::PeerLink;
 use overlay_runtime::key_file;
 use overlay_transport::connector::Tcp;
-use overlay_transport::services::JoinApplication;
+use overlay_transport::services::{JoinApplication, SharedStateUpdate};
 use serde_json::json;
 
 use crate::membership::succession::wait_until_led_by;
@@ -29,11 +31,11 @@ async fn join(cluster: &mut Cluster, team: Option<&str>) -> NodeId {
     join_at(cluster, "A", team, None).await.0
 }
 
-/// Joins through the given Leader; returns the id and the configuration of the new node.
-async fn join_at(cluster: &mut Cluster, leader: &str, team: Option<&str>, name: Option<&str>) -> (NodeId, Arc<Config>) {
+/// Returns the application of a new node on a free port.
+fn application(team: Option<&str>, name: Option<&str>) -> JoinApplication {
     let free_address =
         TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr()).expect("a free port is available");
-    let offer = JoinApplication {
+    JoinApplication {
         id: None,
         admitted_ms: 0,
         name: name.map(Into::into),
@@ -42,14 +44,20 @@ async fn join_at(cluster: &mut Cluster, leader: &str, team: Option<&str>, name: 
         port: free_address.port(),
         token: None,
         contact: None,
-    };
+    }
+}
+
+/// Joins through the given Leader; returns the id and the configuration of the new node.
+async fn join_at(cluster: &mut Cluster, leader: &str, team: Option<&str>, name: Option<&str>) -> (NodeId, Arc<Config>) {
+    let offer = application(team, name);
+    let port = offer.port;
     let welcome = cluster.client_of(leader).node().members().join(offer).await.expect("the join is accepted");
     let process = ProcessConfig {
         id: welcome.id.clone(),
         role: Role::Worker,
         team: welcome.team,
         host: "127.0.0.1".into(),
-        port: free_address.port(),
+        port,
         listen_address: None,
         http_port: HttpPort::Default,
         postgres_port: None,
@@ -59,7 +67,7 @@ async fn join_at(cluster: &mut Cluster, leader: &str, team: Option<&str>, name: 
         neighbors: welcome.neighbors,
         holds_data: true,
     };
-    let state_dir: PathBuf = cluster.dir().join(format!("state of {} at {}", welcome.id, free_address.port()));
+    let state_dir: PathBuf = cluster.dir().join(format!("state of {} at {port}", welcome.id));
     key_file::store_if_absent(&state_dir, welcome.key.as_deref().expect("the response contains the cluster key"))
         .expect("the key is stored");
     let joining_process = JoiningProcess { process: &process, state_dir: &state_dir, dataset_root: None };
@@ -238,4 +246,30 @@ async fn many_join_some_leave_and_some_die() {
         .await;
     }
     println!("{} nodes were killed in turn; all partitions were repaired after {:.1?}", count / 4, start.elapsed());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn last_member_is_admitted_and_the_next_is_refused() {
+    let cluster = Cluster::start(Setup { topology: TestTopology::Embedded, ..Setup::default() }).await;
+    let mut update = SharedStateUpdate::default();
+    for number in 1..MEMBERS_MAX {
+        let dead = JoinedNode {
+            admitted_ms: 1,
+            version: 1,
+            state: JoinState::Member,
+            team: "all".into(),
+            host: "127.0.0.1".into(),
+            port: 1,
+            neighbors: Vec::new(),
+        };
+        update.joined_nodes.merge(format!("N{number}").as_str().into(), dead);
+    }
+    let address = cluster.node("A").address().to_owned();
+    let link = PeerLink::new(Arc::new(Tcp), Arc::new(move || Some(address.clone())), cluster.key());
+    link.reconcile(update, Duration::from_secs(30)).await.unwrap();
+
+    let members = cluster.client().node().members().clone();
+    members.join(application(None, Some("last"))).await.unwrap();
+    let refusal = members.join(application(None, Some("next"))).await.unwrap_err();
+    assert_eq!(refusal.reason, Some(Reason::CatalogLimit), "{refusal}");
 }

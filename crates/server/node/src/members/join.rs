@@ -2,6 +2,7 @@
 //! configuration and the member table. Any node readmits a restarted member, so that a cold start needs no Leader.
 //! Removal is in [`super::leave`].
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use async_trait::async_trait;
@@ -105,11 +106,10 @@ impl MemberManager {
     fn new_id(&self, joined: &JoinedNodes) -> Result<NodeId, Failure> {
         let membership = &self.node.membership;
         let config = self.node.membership.config();
-        let ids = || joined.iter().map(|(id, _)| id).chain(config.processes.keys());
-        let is_free = |name: &String| {
-            !ids().any(|id| id.as_str().split('-').next().is_some_and(|stem| stem.eq_ignore_ascii_case(name)))
-        };
-        let name = (1..u32::MAX).map(|n| format!("N{n}")).find(is_free).unwrap_or_default();
+        let ids = joined.iter().map(|(id, _)| id).chain(config.processes.keys());
+        let stems: BTreeSet<String> =
+            ids.filter_map(|id| id.as_str().split('-').next()).map(str::to_ascii_uppercase).collect();
+        let name = (1..u32::MAX).map(|n| format!("N{n}")).find(|name| !stems.contains(name)).unwrap_or_default();
         let uptime_ms = u64::try_from(self.node.now().since_start().as_millis()).unwrap_or(u64::MAX);
         let started_ms = membership.unix_ms().saturating_sub(uptime_ms);
         let has_announced = |(id, node): (&NodeId, &JoinedNode)| {
