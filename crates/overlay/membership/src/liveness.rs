@@ -36,8 +36,8 @@ pub(crate) struct LivenessTable {
     /// Each member's liveness, and the time at which it entered its current state.
     members: BTreeMap<NodeId, (Liveness, Moment)>,
     unlinked: UnlinkedNodes,
-    /// The graph version for which `members` was evaluated, or `None` if time or a verdict may have changed it since.
-    pub(crate) graph_version: Option<u64>,
+    /// The presence version for which `members` was evaluated, or `None` if time or a verdict may have changed it since.
+    pub(crate) presence_version: Option<u64>,
     started_at: Moment,
 }
 
@@ -48,7 +48,7 @@ impl LivenessTable {
             suspected_since: BTreeMap::new(),
             members: BTreeMap::new(),
             unlinked: Default::default(),
-            graph_version: None,
+            presence_version: None,
             started_at,
         }
     }
@@ -91,7 +91,7 @@ impl LivenessTable {
         let since = |id: &NodeId| self.suspected_since.get(id).copied().unwrap_or(now);
         self.suspected_since = suspected.map(|(id, _)| (id.clone(), since(id))).collect();
         self.verdicts = verdicts;
-        self.graph_version = None;
+        self.presence_version = None;
     }
 
     pub(crate) fn update_unlinked(&mut self, topology: &Topology, announcements: &Announcements, now: Moment) {
@@ -184,14 +184,17 @@ impl Membership {
             state.propagate(&reconnected_node, None);
         }
         let topology = self.topology();
-        let graph_version = Some(state.announcements.graph_version());
-        let is_outdated = std::mem::replace(&mut state.liveness.graph_version, graph_version) != graph_version;
+        let presence_version = Some(state.announcements.presence_version());
+        let is_outdated = std::mem::replace(&mut state.liveness.presence_version, presence_version) != presence_version;
         if is_outdated {
             state.liveness.update(&topology, &self.me, &state.announcements, now);
         }
         let expired = state.announcements.expire(now, |id| state.liveness.has_ended(id) == Some(true));
         if !expired.is_empty() {
             tracing::warn!(nodes = ?expired, "lost contact with members");
+        }
+        if is_outdated || !expired.is_empty() {
+            self.update_absent_members(state, now);
         }
         self.follow_succession(state, now);
         if !self.is_leader() {

@@ -196,9 +196,8 @@ impl Membership {
         self.update_lease(state, now);
         state.store_vote();
         // A placement computed from an outdated catalog would move partitions for nothing.
-        match self.is_leader() && state.sync.is_synchronized(now) {
-            true => self.update_placement(state, now),
-            false => self.update_absent_members(state, now),
+        if self.is_leader() && state.sync.is_synchronized(now) {
+            self.update_placement(state, now);
         }
         let pinned_partitions = self.pinned_partitions(state, now);
         let incarnation = state.own.incarnation();

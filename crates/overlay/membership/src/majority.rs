@@ -180,7 +180,7 @@ impl Membership {
             let index = state.consensus.ledger().position.index;
             let is_one_behind = |peer: &Announcement| peer.sync.vote.ledger.position.index + 1 == index;
             let mut behind = state.reachable().filter(|peer| is_one_behind(peer)).map(|peer| &peer.origin);
-            behind.all(|id| !state.takes_part(id) || !state.routes.is_near(id)).then_some(())
+            behind.all(|id| !state.is_near_voter(id)).then_some(())
         };
         let _ = self.wait_for(remaining, have_stored).await;
     }
@@ -199,7 +199,7 @@ impl Membership {
                 |peer: &Announcement| !state.has_same_commits(peer) && peer.sync.vote.ledger.position <= position;
             // A follower does not hear from every member.
             let is_leader = self.is_leader();
-            (!is_leader || self.awaited_members(state, now, lacks_changes).is_empty()).then_some(is_leader)
+            (!is_leader || self.awaited_members(state, now, lacks_changes).next().is_none()).then_some(is_leader)
         };
         match self.wait_for(AGREEMENT_TIMEOUT, have_changes).await {
             Ok(true) => Ok(()),

@@ -242,7 +242,6 @@ fn is_available(announcements: &Announcements, id: &PartitionId) -> bool {
 
 impl Membership {
     pub(crate) fn update_placement(&self, state: &mut MembershipState, now: Moment) {
-        self.update_absent_members(state, now);
         // A late placement is safe: it keeps dropped partitions for longer, and a write waits until it has the new ones.
         if state.placer.next_update_at.is_some_and(|next| now < next) {
             return;

@@ -192,7 +192,7 @@ async fn bridge_to_membership(
     mut verdicts: watch::Receiver<Verdicts>,
 ) -> Infallible {
     let mut changes = membership.changes();
-    // The graph version of the targets, unless some could not be resolved.
+    // The presence version of the targets, unless some could not be resolved.
     let mut resolved_version = None;
     let mut resolved_at = Moment::START;
     loop {
@@ -205,7 +205,7 @@ async fn bridge_to_membership(
             };
             Some((id, (target, address)))
         };
-        let (version, count) = membership.with_announcements(|all| (all.graph_version(), all.known_count()));
+        let (version, count) = membership.with_announcements(|all| (all.presence_version(), all.known_count()));
         let now = (membership.clock)();
         // A large graph changes too often to follow each version. The next tick catches up.
         if resolved_version != Some(version) && (now >= resolved_at + RECONNECT_INTERVAL / 2 || !membership.is_dense())

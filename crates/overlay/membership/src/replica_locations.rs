@@ -70,6 +70,19 @@ impl PlacementHandle<'_> {
         placed.is_some_and(|placed| !placed.contains(&self.membership.me) && self.is_held_by_all(id, &placed))
     }
 
+    /// Returns how many replicas a write waits for, given the live nodes on which its partition is `placed`. That is all of
+    /// them, except for a small table that is placed on every node: it needs the usual number, at least two, and at least one
+    /// for each voter near the Leader.
+    pub fn replicas_awaited(&self, placed: &[&NodeId]) -> usize {
+        let state = self.membership.lock();
+        let Replicas::Count(count) = self.membership.config.effective_replicas(state.members.nodes()) else {
+            return placed.len();
+        };
+        let near_voter_count =
+            placed.iter().filter(|id| **id == &self.membership.me || state.is_near_voter(id)).count();
+        placed.len().min(near_voter_count.max(count.max(2) as usize))
+    }
+
     /// Returns how many nodes of `node`'s team must have a partition before one of its replicas may be deleted.
     pub fn replicas_required(&self, node: &NodeId) -> usize {
         let members = self.membership.topology().data_members();
@@ -89,9 +102,7 @@ impl PlacementHandle<'_> {
     pub fn may_reconnect(&self, id: &PartitionId, failed_node: Option<&NodeId>) -> bool {
         let topology = self.membership.topology();
         let state = self.membership.lock();
-        let reachable = state.announcements.reachable();
-        let is_reachable =
-            |node: &NodeId| Some(node) != failed_node && (*node == self.membership.me || reachable.contains(node));
+        let is_reachable = |node: &NodeId| Some(node) != failed_node && state.announcements.is_reachable(node);
         let is_cut_off =
             |node: &NodeId| *node != self.membership.me && !topology.links.neighbors(node).any(is_reachable);
         self.membership.config.adopt_links

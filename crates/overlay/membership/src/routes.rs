@@ -133,6 +133,11 @@ impl MembershipState {
         self.consensus.takes_part(id, self.announcements.members().len())
     }
 
+    /// Returns whether a member takes part in votes, and is on the Leader's LAN.
+    pub(crate) fn is_near_voter(&self, id: &NodeId) -> bool {
+        self.takes_part(id) && self.routes.is_near(id)
+    }
+
     /// Queues the revision of `origin` for the neighbours on its route.
     pub(crate) fn route_revision(&mut self, origin: &NodeId) {
         let Some(announcement) = self.announcements.get(origin) else { return };

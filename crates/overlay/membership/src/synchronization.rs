@@ -138,7 +138,7 @@ impl Membership {
             let mut state = self.lock();
             let state_digest = self.state_digest(&state);
             state.neighbors.notify_due(&self.me, &state.routes, state_digest, Urgency::NextTick, now);
-            state.liveness.graph_version = None;
+            state.liveness.presence_version = None;
             if state.sync.tick(now) {
                 state.neighbors.notify_all();
                 state.consensus.resign();
@@ -196,8 +196,7 @@ impl Membership {
                 self.changes()
             };
             if tokio::time::timeout_at(deadline, changes.changed()).await.is_err() {
-                let members =
-                    overlay_core::ids::join_ids(&self.disagreeing_members(&self.lock(), (self.clock)()), ", ");
+                let members = overlay_core::ids::join_ids(self.disagreeing_members(&self.lock(), (self.clock)()), ", ");
                 let me = &self.me;
                 let seconds = timeout.as_secs_f64();
                 let message = format!("{me} could not synchronise within {seconds:.1} s; it is waiting for {members}");
@@ -225,9 +224,9 @@ impl Membership {
         if state.sync.is_synchronized && is_majority_mode {
             return false;
         }
-        let disagreeing = self.disagreeing_members(state, now);
+        let mut disagreeing = self.disagreeing_members(state, now);
         if self.is_leader() || !is_majority_mode {
-            return !disagreeing.is_empty();
+            return disagreeing.next().is_some();
         }
         // After a pause, links and announcements may look current although the others have continued without this node.
         let awake_since = state.sync.awake_since;
@@ -236,7 +235,8 @@ impl Membership {
             return true;
         }
         let has_majority = state.consensus.is_majority(&state.deciding_view(), |_| true);
-        if has_majority { disagreeing.contains(&self.leader().id) } else { !disagreeing.is_empty() }
+        let leader = self.leader().id;
+        disagreeing.any(|member| !has_majority || *member == leader)
     }
 
     /// Returns what this node announces about its synchronisation.
@@ -245,12 +245,15 @@ impl Membership {
             true => Some(state.sync.term),
             false => state.announcements.get(&self.leader().id).map(|leader| leader.sync.term),
         };
+        // If every member listed those that are down, each node would store a number of ids that grows with the square of the size.
+        let down =
+            if state.takes_part(&self.me) { state.liveness.ended_members().cloned().collect() } else { Vec::new() };
         SyncReport {
             revision: state.announcements.get(&self.me).map_or(0, |own| own.sync.revision),
             term: state.sync.term,
             leader_term: leader_term.unwrap_or_default(),
             lists_digest: self.lists_digest(state),
-            down: state.liveness.ended_members().cloned().collect(),
+            down,
             vote: state.vote(),
             poll: state.lease.poll(),
             earlier_lease_ms: state.lease.earlier_lease_ms(),
@@ -261,12 +264,12 @@ impl Membership {
         state.inventories.lists_digest(&self.topology())
     }
 
-    /// Returns the members that must agree and do not.
-    pub(crate) fn disagreeing_members(&self, state: &MembershipState, now: Moment) -> Vec<NodeId> {
+    /// Iterates over the members that must agree and do not.
+    fn disagreeing_members<'a>(&'a self, state: &'a MembershipState, now: Moment) -> impl Iterator<Item = &'a NodeId> {
         let sync = &state.sync;
         let digests = (state.shared_digest(), self.lists_digest(state));
         let is_leader = self.is_leader();
-        let disagrees = |peer: &Announcement| {
+        let disagrees = move |peer: &Announcement| {
             let follows = sync.is_followed_by(peer) && peer.sync.vote.ledger.matches(state.consensus.ledger());
             let must_follow = is_leader && peer.state != NodeState::Draining;
             (peer.shared_digest, peer.sync.lists_digest) != digests || (must_follow && !follows)
@@ -274,16 +277,16 @@ impl Membership {
         self.awaited_members(state, now, disagrees)
     }
 
-    /// Returns the members that are behind according to their reports, or have yet to send one, and are worth waiting for.
-    pub(crate) fn awaited_members(
-        &self,
-        state: &MembershipState,
+    /// Iterates over the members that are behind according to their reports, or have yet to send one, and are worth waiting for.
+    pub(crate) fn awaited_members<'a>(
+        &'a self,
+        state: &'a MembershipState,
         now: Moment,
         is_behind: impl Fn(&Announcement) -> bool,
-    ) -> Vec<NodeId> {
+    ) -> impl Iterator<Item = &'a NodeId> {
         let announcements = &state.announcements;
         let sync = &state.sync;
-        let disagrees = |peer: &Announcement| match peer.state {
+        let disagrees = move |peer: &Announcement| match peer.state {
             // A draining peer commits nothing more and synchronises when it restarts, but this node may lack its last
             // commits.
             NodeState::Draining => is_behind(peer) && !sync.is_synchronized && announcements.is_reachable(&peer.origin),
@@ -292,22 +295,22 @@ impl Membership {
         // After a start or a pause the links come up one by one, so a member's absence proves nothing yet.
         let is_connecting = !sync.is_synchronized && now < sync.awake_since + STARTUP_GRACE;
         let unlinked = state.liveness.unlinked_members(now);
-        let is_awaited = |member: &&NodeId| match announcements.get(member) {
-            _ if **member == self.me || !self.is_informed_about(state, member) => false,
+        let is_awaited = move |member: &&NodeId| match announcements.get(member) {
             Some(peer) if announcements.is_reachable(member) => disagrees(peer),
             _ if is_connecting => !self.is_known_down(state, member),
             // The member is cut off behind a failed node and will adopt a link.
             Some(peer) => !unlinked.contains(*member) && disagrees(peer),
             None => false,
         };
-        self.topology().members.keys().filter(is_awaited).cloned().collect()
+        let others = announcements.members().filter(|member| **member != self.me);
+        others.filter(|member| self.is_informed_about(state, member)).filter(is_awaited)
     }
 
-    /// Returns whether all reachable members report `member` as down and, if this node has a link to `member`, a call
+    /// Returns whether all reachable voters report `member` as down and, if this node has a link to `member`, a call
     /// over it has failed. This spares a restarted node the grace period when a member has been down for a while.
     fn is_known_down(&self, state: &MembershipState, member: &NodeId) -> bool {
-        let is_current = |peer: &&Announcement| peer.origin != self.me && self.is_informed_about(state, &peer.origin);
-        let mut peers = state.reachable().filter(is_current).peekable();
+        let mut peers =
+            state.reachable().filter(|peer| peer.origin != self.me && state.takes_part(&peer.origin)).peekable();
         peers.peek().is_some()
             && peers.all(|peer| peer.sync.down.contains(member))
             && state.neighbors.has_failed_since(member, state.sync.awake_since).unwrap_or(true)

@@ -174,7 +174,7 @@ pub struct SyncReport {
     pub leader_term: u64,
     /// A digest of the partition lists that the node has stored for all members.
     pub lists_digest: u64,
-    /// The members that the node considers down.
+    /// The members that the node considers down, if it votes.
     pub down: Vec<NodeId>,
     pub vote: Vote,
     pub poll: Poll,
@@ -268,12 +268,12 @@ pub struct Announcements {
     /// The links that both ends report, even if their announcements have expired.
     links: Arc<Graph>,
     graph_version: u64,
+    presence_version: u64,
     links_changed_at: Moment,
     /// The graph version at the last [`Announcements::update_reachability`].
     checked_version: u64,
     // These are computed on demand. Each takes time in proportion to the members, and is needed for most messages.
     valid_links: OnceLock<Arc<Graph>>,
-    reachable: OnceLock<BTreeSet<NodeId>>,
     digest: OnceLock<u64>,
 }
 
@@ -313,10 +313,10 @@ impl Announcements {
             latest: BTreeMap::new(),
             links: Arc::default(),
             graph_version: 0,
+            presence_version: 0,
             links_changed_at: Moment::START,
             checked_version: 0,
             valid_links: OnceLock::new(),
-            reachable: OnceLock::new(),
             digest: OnceLock::new(),
         }
     }
@@ -327,6 +327,7 @@ impl Announcements {
             Arc::make_mut(&mut self.links).remove_node(&node);
         }
         self.members = members;
+        self.presence_version += 1;
         self.begin_graph_version();
     }
 
@@ -418,14 +419,16 @@ impl Announcements {
         if self.checked_version == self.graph_version {
             return restored;
         }
-        let reachable = self.reachable.get_or_init(|| self.links.reachable(&self.own_id));
+        let reachable = self.links.reachable_over(&self.own_id, &|_, _| true);
         for (node, entry) in &mut self.latest {
+            let previous = entry.reachability;
             if reachable.contains(node) {
                 restored.extend((entry.reachability == Reachability::Expired).then(|| node.clone()));
                 entry.reachability = Reachability::Reachable;
             } else if entry.reachability == Reachability::Reachable {
                 entry.reachability = Reachability::UnreachableSince(now);
             }
+            self.presence_version += u64::from(entry.reachability != previous);
         }
         // Invalidate caches that were built before the reachability was updated.
         self.graph_version += 1;
@@ -434,11 +437,6 @@ impl Announcements {
         }
         self.checked_version = self.graph_version;
         restored
-    }
-
-    /// Returns this node and those to which links lead.
-    pub fn reachable(&self) -> &BTreeSet<NodeId> {
-        self.reachable.get_or_init(|| self.links.reachable(&self.own_id))
     }
 
     /// Iterates over the announcements of the nodes that are [reachable](Announcements::is_reachable), in id order.
@@ -469,6 +467,7 @@ impl Announcements {
             }
         }
         if !expired.is_empty() {
+            self.presence_version += 1;
             self.begin_graph_version();
         }
         expired
@@ -533,6 +532,12 @@ impl Announcements {
         self.graph_version
     }
 
+    /// Returns a counter that changes with the members, and whenever one starts, expires, or becomes reachable or unreachable.
+    /// Most changes of a large graph do none of that.
+    pub fn presence_version(&self) -> u64 {
+        self.presence_version
+    }
+
     /// Returns when an announcement last changed the graph.
     pub fn links_changed_at(&self) -> Moment {
         self.links_changed_at
@@ -541,17 +546,16 @@ impl Announcements {
     fn begin_graph_version(&mut self) {
         self.graph_version += 1;
         self.valid_links.take();
-        self.reachable.take();
         self.digest.take();
     }
 
     fn store(&mut self, announcement: Announcement, now: Moment) {
         let origin = announcement.origin.clone();
-        let keeps_graph = self.get(&origin).is_some_and(|previous| {
-            previous.incarnation == announcement.incarnation
-                && previous.links == announcement.links
-                && previous.link_costs == announcement.link_costs
+        let previous = self.get(&origin).filter(|previous| previous.incarnation == announcement.incarnation);
+        let keeps_graph = previous.is_some_and(|previous| {
+            previous.links == announcement.links && previous.link_costs == announcement.link_costs
         });
+        self.presence_version += u64::from(previous.is_none());
         if !keeps_graph {
             self.begin_graph_version();
             self.replace_links(&announcement);

@@ -27,21 +27,21 @@ const UNLINKED_MAX: Duration = Duration::from_secs(1);
 /// Tracks which nodes have lost their links, and since when. This detects a failure much sooner than a timeout.
 #[derive(Debug, Default)]
 pub struct UnlinkedNodes {
-    graph_version: u64,
+    presence_version: u64,
     unlinked_since: BTreeMap<NodeId, Moment>,
 }
 
 impl UnlinkedNodes {
-    /// Updates the set from the link graph. An unreachable node is included only if one of its configured neighbors is
+    /// Updates the set after [`Announcements::update_reachability`]. An unreachable node is included only if one of its configured neighbors is
     /// reachable. Otherwise it may be healthy and merely cut off by another node's failure.
     pub fn update(&mut self, topology: &Topology, announcements: &Announcements, now: Moment) {
-        if self.graph_version == announcements.graph_version() {
+        if self.presence_version == announcements.presence_version() {
             return;
         }
-        self.graph_version = announcements.graph_version();
-        let reachable = announcements.reachable();
+        self.presence_version = announcements.presence_version();
         let is_unlinked = |node: &NodeId| {
-            !reachable.contains(node) && topology.links.neighbors(node).any(|neighbor| reachable.contains(neighbor))
+            !announcements.is_reachable(node)
+                && topology.links.neighbors(node).any(|neighbor| announcements.is_reachable(neighbor))
         };
         self.unlinked_since.retain(|node, _| is_unlinked(node));
         for node in topology.members.keys().filter(|node| is_unlinked(node)) {
@@ -191,6 +191,7 @@ mod tests {
                     _ => assert_eq!(announcements.receive(announcement, now), ReceiveOutcome::Fresh),
                 }
             }
+            announcements.update_reachability(now);
             unlinked.update(&topology, &announcements, now);
             unlinked.failed_nodes(&BTreeMap::new(), now).iter().map(NodeId::as_str).collect::<String>()
         };
