@@ -56,9 +56,10 @@ fn distant_member_delays_no_change_whether_or_not_it_votes() {
     for voters in [3, 7] {
         let mut cluster = start(voters);
         move_away(&mut cluster, "f");
-        for statement in ["ALTER TABLE air ADD x TEXT", "ALTER TABLE air ADD y TEXT"] {
+        // A small table without a time column is stored on every node.
+        for statement in ["ALTER TABLE air ADD x TEXT", "CREATE TABLE notes (v INT)", "INSERT INTO notes VALUES (1)"] {
             let elapsed = time(&mut cluster, async |client| client.execute(sql(statement)).await.map(drop).unwrap());
-            assert!(elapsed < DISTANT_ROUND_TRIP, "{voters} voters: {elapsed:?}");
+            assert!(elapsed < DISTANT_ROUND_TRIP, "{voters} voters, {statement}: {elapsed:?}");
         }
         cluster.advance(2);
         assert_eq!(catalog_of(&cluster, "F").digest(), catalog_of(&cluster, "A").digest());

@@ -550,8 +550,8 @@ pub fn count_placed_replicas(membership: &Membership, id: &PartitionId) -> usize
     placed.filter(|node| replica_nodes.contains(node)).count()
 }
 
-/// Waits until each partition is stored on `replicas_min` nodes. If that is not configured, waits for all live
-/// nodes on which it is placed.
+/// Waits until each partition is stored on `replicas_min` nodes. If that is not configured, waits for the live
+/// nodes on which it is placed; see [`overlay_membership::PlacementHandle::replicas_awaited`].
 async fn wait_until_replicated(writer: &TableWriter, ids: &BTreeSet<PartitionId>) -> Result<(), Failure> {
     let membership = &writer.node.membership;
     let replicas_min = membership.config().replicas_min.map(|replicas_min| replicas_min as usize);
@@ -567,8 +567,9 @@ async fn wait_until_replicated(writer: &TableWriter, ids: &BTreeSet<PartitionId>
         let failed = membership.failed_members();
         let is_pending = |id: &&PartitionId| {
             let placed = placement.iter().filter_map(|placement| placement.replica_nodes.get(id)).flatten();
-            let alive_count = placed.filter(|node| membership.is_alive(node) && !failed.contains(*node)).count();
-            count_placed_replicas(membership, id) < replicas_min.unwrap_or(alive_count).max(1)
+            let alive = Vec::from_iter(placed.filter(|node| membership.is_alive(node) && !failed.contains(*node)));
+            let awaited = replicas_min.unwrap_or_else(|| membership.placement().replicas_awaited(&alive));
+            count_placed_replicas(membership, id) < awaited.max(1)
         };
         let pending: Vec<&PartitionId> = ids.iter().filter(is_pending).collect();
         if pending.is_empty() {
