@@ -240,6 +240,8 @@ release_checks() {
     ## Fails if a one-row write takes a second during a large UPDATE of another table.
     release isolation with_release python3 -B benches/isolation.py --overlay "$target/release/overlay" --seconds-max 1
 
+    ## Simulates 16, 100 and 1,000 nodes through a split and the loss of a tenth, and fails if their costs grow.
+    release thousand-nodes thousand_nodes
     ## Starts 100 nodes with one command, and kills ten under load. Requires root and the real data.
     release many-hosts with_namespaces with_release with_real_data many_hosts
     ## Runs six containers of the Compose file's service, without a container engine. Requires root.
@@ -254,6 +256,12 @@ release_checks() {
     release wine-units under_wine system_unit_tests
     ## Links the programs and compiles the tests for macOS, but cannot run them.
     release macos link_for_macos
+}
+
+thousand_nodes() {
+    # Each simulated node keeps its journals open.
+    ulimit -n 20000
+    OVERLAY_NODES=16,100,1000 cargo_tests 1 --release --workspace --test scale -- --nocapture
 }
 
 # Checks the rules of deny.toml.

@@ -3,7 +3,8 @@
 //! The simulation replaces the tasks around [`Membership`]: it makes their calls on a clock of its own, and each call or
 //! datagram takes one step. Nodes adopt no links, and load a partition by announcing it.
 //!
-//! `OVERLAY_NODES=16,100 cargo test --release -p overlay-membership --test scale -- --nocapture` prints the costs.
+//! `OVERLAY_NODES=16,100 cargo test --release -p overlay-membership --test scale -- --nocapture` prints the costs. The release
+//! check `thousand-nodes` adds 1,000, which takes half an hour and 8 GiB.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -30,8 +31,13 @@ use prost::Message;
 use serde_json::json;
 use tempfile::TempDir;
 
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 const STEP: Duration = Duration::from_millis(50);
 const STEPS_PER_SECOND: u64 = 20;
+/// With three, the loss of a tenth of 1,000 nodes would take all replicas of about one partition.
+const REPLICAS: usize = 4;
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
@@ -42,6 +48,8 @@ struct Node {
     registered: BTreeMap<NodeId, u64>,
     verdicts: BTreeMap<NodeId, ProbeVerdict>,
     links: BTreeMap<NodeId, LinkState>,
+    /// The version of the placement whose partitions the node serves.
+    placement_version: Option<u64>,
     /// Nodes on different sides of a split cannot reach each other.
     side: u8,
     sent: Traffic,
@@ -66,6 +74,8 @@ struct Simulation {
     steps: Arc<AtomicU64>,
     nodes: BTreeMap<NodeId, Node>,
     is_probing: bool,
+    /// Whether announcements are encoded to count their bytes. That takes much of the time while the graph changes.
+    is_counting: bool,
 }
 
 fn id(number: usize) -> NodeId {
@@ -79,7 +89,7 @@ impl Simulation {
         let config = json!({
             "dataset": { "name": "air", "root": "air", "table": "air" },
             "teams": { "all": { "from": "20000101", "to": "20991231" } },
-            "replicas": 3,
+            "replicas": REPLICAS,
             "plaintext": true,
             "state_dir": directory.path(),
             "processes": { id(0).as_str(): {
@@ -94,7 +104,13 @@ impl Simulation {
             csv_bytes: 1000,
             stats: None,
         };
-        let mut simulation = Simulation { directory, steps: Arc::default(), nodes: BTreeMap::new(), is_probing: true };
+        let mut simulation = Simulation {
+            directory,
+            steps: Arc::default(),
+            nodes: BTreeMap::new(),
+            is_probing: true,
+            is_counting: false,
+        };
         simulation.start(0, config, dates.take(partitions).map(known).collect());
         simulation
     }
@@ -112,9 +128,9 @@ impl Simulation {
         let clock = Arc::new(move || Moment::after(clock()));
         let membership =
             Membership::new(me.clone(), Arc::new(config), clock, state_dir, |_| Some(partitions), process).unwrap();
-        let (registered, verdicts, links) = Default::default();
+        let (registered, verdicts, links, placement_version, side, sent) = Default::default();
         self.nodes
-            .insert(me, Node { membership, detector, registered, verdicts, links, side: 0, sent: Traffic::default() });
+            .insert(me, Node { membership, detector, registered, verdicts, links, placement_version, side, sent });
     }
 
     /// Has the founder admit nodes until there are `size`, and starts them all at once.
@@ -218,7 +234,9 @@ impl Simulation {
     }
 
     fn deliver(&mut self, from: &NodeId, to: &NodeId, outgoing: &OutgoingBatch) {
-        self.count(from, outgoing.update.clone().into_wire().encoded_len());
+        if self.is_counting {
+            self.count(from, outgoing.update.clone().into_wire().encoded_len());
+        }
         let response = self.nodes[to].membership.receive(outgoing.update.clone()).unwrap();
         self.count(to, response.clone().into_wire().encoded_len());
         if !self.nodes[from].membership.announce_succeeded(to, outgoing, &response, Duration::from_millis(1)) {
@@ -249,6 +267,7 @@ impl Simulation {
     fn run_until(&mut self, what: &str, seconds_max: u64, condition: impl Fn(&Simulation) -> bool) -> f64 {
         for quarters in 0..=4 * seconds_max {
             if condition(self) {
+                eprintln!("{what}: after {} s", quarters as f64 / 4.0);
                 return quarters as f64 / 4.0;
             }
             (0..STEPS_PER_SECOND / 4).for_each(|_| self.step());
@@ -268,13 +287,13 @@ impl Simulation {
         })
     }
 
-    /// Returns whether each partition is served by three live members, of which none has much more than its share.
+    /// Returns whether each partition is served by [`REPLICAS`] live members, of which none has much more than its share.
     fn is_balanced(&self) -> bool {
         let leader = &self.nodes.values().next().unwrap().membership;
         let Some(placement) = leader.placement().current() else { return false };
-        let share = 3.0 * placement.replica_nodes.len() as f64 / self.nodes.len() as f64;
+        let share = (REPLICAS * placement.replica_nodes.len()) as f64 / self.nodes.len() as f64;
         let is_served = |(id, nodes): (&PartitionId, &Vec<NodeId>)| {
-            nodes.len() == 3 && leader.placement().is_held_by_all(id, nodes)
+            nodes.len() == REPLICAS && leader.placement().is_held_by_all(id, nodes)
         };
         share > 0.0
             && placement.replica_nodes.iter().all(is_served)
@@ -346,7 +365,9 @@ impl Node {
             self.verdicts = verdicts;
             membership.set_verdicts(self.verdicts.clone());
         }
-        if let Some(placement) = membership.placement().current() {
+        if let Some(placement) = membership.placement().current()
+            && self.placement_version.replace(placement.version) != Some(placement.version)
+        {
             let all = placement.partitions_on(me);
             membership.set_served_partitions(|| ServedPartitions { all, on_disk: Vec::new() }, NodeState::Ready);
         }
@@ -368,6 +389,7 @@ fn simulate(size: usize) -> (Traffic, u64) {
     simulation.commit(&id(0));
 
     simulation.run(10);
+    simulation.is_counting = true;
     simulation.take_traffic();
     simulation.run(16);
     let mut idle = simulation.take_traffic();
@@ -377,6 +399,7 @@ fn simulate(size: usize) -> (Traffic, u64) {
     let quiet_bytes = simulation.bytes_in_one_second(false);
     simulation.run(7);
     let lease_bytes = simulation.bytes_in_one_second(true).saturating_sub(quiet_bytes);
+    simulation.is_counting = false;
 
     // The Leader keeps three of the seven voters, and a third of the members.
     let is_cut_off = |number: usize| number < 3 || number >= size - size / 3;
