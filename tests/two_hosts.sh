@@ -319,5 +319,11 @@ assert_equal "$exposed" "Bearer ovl_ Confidential Valley HTTP/2 PM2.5" "clear te
 
 check $second 0 "overlay down" "C stopped" "E stopped" "F stopped"
 check $first 0 "overlay down" "A stopped" "B stopped" "D stopped"
-assert_equal "$(ip netns pids oh1)$(ip netns pids oh2)" "" "processes left"
+# A node counts as stopped once it has released its directory, which precedes the end of its process.
+processes() { ip netns pids oh1 && ip netns pids oh2; }
+for _ in $(seq 100); do
+    [ -n "$(processes)" ] || break
+    sleep 0.1
+done
+assert_equal "$(processes)" "" "processes left"
 echo "two hosts: passed"

@@ -305,8 +305,9 @@ async fn read_result_expires_and_unread_result_is_abandoned() {
     let (unread_id, _) = run_to_completion(&cluster, full_scan()).await;
     wait_until_empty(&cluster).await;
     assert_failure(fetch_chunk(&cluster, unread_id, 0).await, FailureKind::NotFound, "abandoned");
-    let _frozen = cluster.freeze("B");
-    let running = submit(&cluster, full_scan()).await.expect("the query is accepted");
+    // A query that waited for a frozen node would fail by itself once the link has timed out.
+    let endless = sql("SELECT max(a.aqi + b.aqi * c.aqi) FROM observations a, observations b, observations c");
+    let running = submit(&cluster, endless).await.expect("the query is accepted");
     wait_until("the query is abandoned", async || {
         let metrics = cluster.metrics().await;
         if metrics.active_requests == 0 { Ok(()) } else { Err(format!("{metrics:?}")) }
