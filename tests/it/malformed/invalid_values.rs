@@ -4,6 +4,7 @@
 //! The messages are built field by field. The first argument of each builder method is a field number from the schemas
 //! in `proto/`.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -13,10 +14,12 @@ use overlay_cluster::routing::announcements::incarnation_max;
 use overlay_config::Config;
 use overlay_engine::wire_predicate;
 use overlay_ingest::observations;
+use overlay_transport::wire::AnnounceReply;
+use prost::Message as _;
 use tonic::Code;
 
 use super::protobuf::Message;
-use super::raw::{call, check_status, keyed_channel};
+use super::raw::{call, check_status, keyed_channel, open};
 use super::{NODES, TargetCluster, seeded_rng};
 use crate::support::client::range;
 use crate::support::cluster::{Cluster, Setup, wait_until};
@@ -359,11 +362,30 @@ async fn send_invalid_messages(cluster: &TargetCluster) {
     }
 }
 
+/// Waits until all nodes have the same announcements, which then are those of their origins.
+///
+/// A forgery is not sent back to its supposed sender, so it may reach the Leader only after that has reported a healthy
+/// cluster.
+async fn wait_until_refuted(cluster: &TargetCluster) {
+    wait_until("all nodes have the same announcements", async || {
+        let mut digests = BTreeSet::new();
+        for id in NODES {
+            let heartbeat = Message::new().bytes(1, neighbor(id)).number(2, 1);
+            let mut replies = open(&cluster.channel(id), "Peer/Announce", heartbeat.0).await.expect("it is valid");
+            let reply = replies.message().await.expect("the call succeeds").expect("it has a reply");
+            digests.insert(AnnounceReply::decode(reply.as_slice()).expect("the reply is valid").digest);
+        }
+        if digests.len() == 1 { Ok(()) } else { Err(format!("the digests are {digests:?}")) }
+    })
+    .await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
 async fn invalid_values_get_status_and_forged_announcements_are_refuted() {
     let cluster = tokio::task::spawn_blocking(TargetCluster::start).await.expect("the cluster starts");
     send_invalid_messages(&cluster).await;
+    wait_until_refuted(&cluster).await;
     tokio::task::spawn_blocking(move || {
         cluster.assert_healthy();
         cluster.shut_down();
