@@ -263,3 +263,10 @@ fn no_fault_of_a_log_loses_a_point_unmarked_or_while_a_copy_is_intact() {
         totals.lock().acknowledged += acknowledged as u64;
     });
 }
+
+/// A pair splits again while a query waits for the merge of its sides. The Leader then drops the other side.
+#[test]
+#[ignore = "long"]
+fn query_that_waits_for_a_merge_is_marked_if_the_split_returns() {
+    run_seeds(306..307, |seed, totals| totals.lock().acknowledged += run_seed(seed, &HOSTS[..2], true) as u64);
+}

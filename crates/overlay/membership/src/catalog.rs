@@ -88,7 +88,11 @@ impl CatalogHandle<'_> {
     /// Drops the sides of a conflict that other nodes have written, as if the split had not ended. Those nodes have
     /// stored them, and send them again when they return.
     pub fn keep_own_sides(&self, table: &str) {
-        self.membership.lock().tables.keep_sides_of(table, &self.membership.me);
+        {
+            let mut state = self.membership.lock();
+            state.tables.keep_sides_of(table, &self.membership.me);
+            state.lease.withdraw();
+        }
         self.membership.announce_self();
     }
 

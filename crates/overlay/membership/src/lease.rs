@@ -49,6 +49,8 @@ pub(crate) struct Lease {
     position: (u64, u64),
     /// The longest time that an earlier lease had left when this node, or a follower of it, promised the ballot.
     earlier_lease: Duration,
+    /// Whether this node has dropped changes of another node since the last successful poll.
+    has_dropped_changes: bool,
 }
 
 impl Lease {
@@ -70,9 +72,16 @@ impl Lease {
             self.contributed_at = now;
         }
         if self.ballot != ledger.promised {
-            let contributed_at = self.contributed_at;
+            let Lease { contributed_at, has_dropped_changes, .. } = *self;
             let earlier_lease = (contributed_at + TAKEOVER_DELAY).since(now);
-            *self = Lease { ballot: ledger.promised, contributed_at, position, earlier_lease, ..Lease::default() };
+            *self = Lease {
+                ballot: ledger.promised,
+                contributed_at,
+                position,
+                earlier_lease,
+                has_dropped_changes,
+                ..Lease::default()
+            };
         }
     }
 
@@ -89,6 +98,12 @@ impl Lease {
     pub(crate) fn revoke(&mut self) {
         self.pending_since = None;
         self.confirmed_at = None;
+    }
+
+    /// Ends the lease, because this node no longer has all the changes that it has confirmed.
+    pub(crate) fn withdraw(&mut self) {
+        self.revoke();
+        self.has_dropped_changes = true;
     }
 
     fn send_poll(&mut self, now: Moment, unix_ms: u64) {
@@ -138,6 +153,7 @@ impl Membership {
             if state.is_poll_successful() {
                 state.lease.confirmed_at = state.lease.pending_since.take();
                 state.lease.poll.is_flooded = false;
+                state.lease.has_dropped_changes = false;
             } else if now.since(sent_at) >= FLOOD_AFTER {
                 state.lease.poll.is_flooded = true;
             }
@@ -174,6 +190,12 @@ impl Membership {
         let state = self.lock();
         let now = (self.clock)();
         state.sync.is_synchronized(now) && state.lease.confirmed_at.is_some_and(|at| now < at + LEASE)
+    }
+
+    /// Returns why an earlier [`Membership::confirm_current`] no longer holds, if it does not.
+    pub fn withdrawn_confirmation(&self) -> Option<String> {
+        let has_dropped_changes = self.lock().lease.has_dropped_changes;
+        has_dropped_changes.then(|| format!("{} lost the other side of a split before merging its changes", self.me))
     }
 
     /// Confirms that this Leader has every change that was acknowledged before the call.

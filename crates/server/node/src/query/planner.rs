@@ -171,6 +171,7 @@ impl QueryPlanner {
         loop {
             changes.mark_unchanged();
             let mut snapshot = self.tails.snapshot(!is_direct || flushed.is_none());
+            snapshot.stale_reasons.extend(self.node.membership.withdrawn_confirmation());
             add_named_versions(&mut snapshot, spec, self.node.membership.unix_ms())
                 .map_err(|error| plan_failure(PlanError::Invalid(error), self.node.me()))?;
             let catalog = Arc::clone(&snapshot.catalog);

@@ -283,6 +283,9 @@ impl QueryRunner {
     ) -> Result<Footer, Failure> {
         if !ready_plan.snapshot.stale_reasons.is_empty() {
             let mut reasons = ready_plan.snapshot.stale_reasons.clone();
+            if spec.require_current {
+                return Err(self.node.fail(Reason::NoMajority, reasons.join("; ")));
+            }
             reasons.extend(self.registry().stale(id));
             self.registry().mark_stale(id, reasons.join("; "));
             // A cached result would lose the mark.

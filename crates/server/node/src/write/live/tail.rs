@@ -138,7 +138,7 @@ pub struct QuerySnapshot {
     gaps: BTreeMap<PartitionId, ClosedLog>,
     /// The Unix times in milliseconds between which the rows of each tail arrived. The first is 0 if it is unknown.
     pub arrivals_ms: BTreeMap<TableId, (u64, u64)>,
-    /// Describes each version in `tables` that is older than the time for which the query names it.
+    /// Why `tables` may lack acknowledged rows, as when a version is older than the time for which the query names it.
     pub stale_reasons: Vec<String>,
 }
 
