@@ -5,13 +5,13 @@
     cargo build --release
     python3 benches/generated.py                  # 300 queries on six sensor networks, half with lookup tables, with a new seed
     python3 benches/generated.py --seed 1 --tables 2 --queries 60 --rows 4 6 --keep /tmp/seed1
-    python3 benches/generated.py --suite h2o      # or ssb, tsbs, unsorted, or only the wide or the long sensor tables
+    python3 benches/generated.py --suite h2o      # or clicks, ssb, tsbs, unsorted, or only the wide or the long sensor tables
     python3 benches/generated.py --suite ssb --rows 60 --peers ClickHouse   # scale factor 10, without DataFusion
     python3 benches/generated.py --previous OLD   # also compares with another build of Overlay
     python3 benches/generated.py --tpch DIR       # after `tests/tpch.py --write DIR`
 
 Method:
-- `workloads.py`, `unsorted_workload.py` and `outside_workloads.py` have the tables and queries.
+- `workloads.py`, `unsorted_workload.py`, `clicks_workload.py` and `outside_workloads.py` have the tables and queries.
 - Overlay is one node with its default limits, which imports each table without options and is queried over HTTP for Arrow.
   DuckDB and ClickHouse run in process on their own storage, sorted by series and time if the table has them.
   DataFusion reads a Parquet file in that order. All use two threads.
@@ -39,6 +39,7 @@ import pyarrow.compute
 import pyarrow.ipc
 import pyarrow.parquet
 
+import clicks_workload
 import importing
 import outside_workloads
 import unsorted_workload
@@ -233,7 +234,7 @@ def report(measurements):
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--suite", choices=["sensors", "wide", "long", "unsorted", "h2o", "ssb", "tsbs"], default="sensors")
+    parser.add_argument("--suite", choices=["sensors", "wide", "long", "unsorted", "clicks", "h2o", "ssb", "tsbs"], default="sensors")
     parser.add_argument("--tpch", type=Path, metavar="DIR", help="run the TPC-H queries on the files in DIR instead")
     parser.add_argument("--seed", type=int, default=random.randrange(10**6))
     parser.add_argument("--tables", type=int, default=6)
@@ -254,6 +255,7 @@ def main():
         "wide": workloads.sensors(arguments.seed, arguments.tables, arguments.queries, rows, [workloads.Network]),
         "long": workloads.sensors(arguments.seed, arguments.tables, arguments.queries, rows, [workloads.LongNetwork]),
         "unsorted": unsorted_workload.unsorted(arguments.seed, rows[0]),
+        "clicks": clicks_workload.clicks(arguments.seed, rows[0]),
         "h2o": outside_workloads.h2o(rows[0]),
         "ssb": outside_workloads.ssb(rows[0]),
         "tsbs": outside_workloads.tsbs(rows[0]),
