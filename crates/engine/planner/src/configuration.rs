@@ -37,7 +37,7 @@ use overlay_sql::upstream::semi_joins::DeduplicateSemiJoins;
 use overlay_sql::upstream::{in_subqueries, unique_keys};
 use overlay_sql::{aggregates, analysis};
 
-use crate::exchange_strategy::{ExchangeStrategy, physical_rule};
+use crate::exchange_strategy::{ExchangeStrategy, Rule};
 use crate::extension::Extension;
 use crate::operators::gap_fill::GapFillPlanner;
 use crate::operators::materialize::MaterializePlanner;
@@ -68,18 +68,6 @@ pub(crate) fn session_state(
     options.execution.enable_file_stream_work_stealing = false;
     // The first of these extracts the keys that `upstream::join_keys` has held back.
     let last_rules: [LogicalRule; 2] = [Arc::new(ExtractEquijoinPredicate), Arc::new(DeduplicateSemiJoins)];
-    let rules = allow_list::physical_rules().flat_map(|rule| match rule.name() {
-        "join_selection" => vec![rule, physical_rule("fewer_claims", |plan, _| plan_properties::optimize(plan))],
-        "SanityCheckPlan" => vec![
-            physical_rule("null_peers", |plan, _| range_frames::wait_for_null_peers(plan)),
-            physical_rule("one_probe_stream", |plan, _| in_subqueries::probe_in_one_stream(plan)),
-            rule,
-        ],
-        _ => vec![rule],
-    });
-    let by_series = physical_rule("by_series", |plan, options| {
-        series::planner::optimize(plan, options.execution.target_partitions)
-    });
     let mut state = SessionStateBuilder::new()
         .with_config(config)
         .with_runtime_env(runtime)
@@ -91,7 +79,7 @@ pub(crate) fn session_state(
             Arc::new(output_names::UniqueSubqueryColumns),
             Arc::new(unique_keys::TablesWithoutKeys),
         ])
-        .with_physical_optimizer_rules(exchange.rules(std::iter::once(by_series).chain(rules).collect()));
+        .with_physical_optimizer_rules(physical_rules(exchange).into_iter().map(|rule| rule.first_plan).collect());
     // DataFusion's table functions can generate unlimited rows. See `syntax::table_functions` for the bounded
     // replacements.
     *state.table_functions() = None;
@@ -122,6 +110,27 @@ pub(crate) fn session_state(
             allow_list::logical_rules().chain(last_rules.map(|rule| bounded(rule, UNGUARDED))).collect(),
         )
         .build()
+}
+
+/// Returns the physical optimizer rules in order.
+pub(crate) fn physical_rules(exchange: &dyn ExchangeStrategy) -> Vec<Rule> {
+    let by_series =
+        Rule::new("by_series", |plan, options| series::planner::optimize(plan, options.execution.target_partitions));
+    let by_series = by_series.spilling_as("joins_by_series", |plan, _| series::planner::optimize_joins(plan));
+    let rules = allow_list::physical_rules().map(Rule::of_datafusion).flat_map(|rule| match rule.name() {
+        "join_selection" => vec![
+            rule,
+            Rule::new("fewer_claims", |plan, _| plan_properties::optimize(plan))
+                .spilling_as("fewer_claims", |plan, _| plan_properties::optimize_for_spilling(plan)),
+        ],
+        "SanityCheckPlan" => vec![
+            Rule::new("null_peers", |plan, _| range_frames::wait_for_null_peers(plan)).can_spill(),
+            Rule::new("one_probe_stream", |plan, _| in_subqueries::probe_in_one_stream(plan)).can_spill(),
+            rule,
+        ],
+        _ => vec![rule],
+    });
+    exchange.rules(std::iter::once(by_series).chain(rules).collect())
 }
 
 /// Returns the context for decoding expressions from other nodes, which contains only the allowed functions. Planning

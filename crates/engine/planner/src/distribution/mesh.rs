@@ -12,13 +12,12 @@ use datafusion::logical_expr::{Expr, FetchType, LogicalPlan};
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::limit::LocalLimitExec;
 use overlay_engine::execution::leaf::OverlayScanExec;
-use overlay_sql::limits::allow_list::PhysicalRule;
 use overlay_sql::syntax::materialize::is_materialized;
 use overlay_sql::upstream::offsets::UNREACHABLE_LIMIT;
 use overlay_sql::walk::{Walk, any_expr, any_node};
 
 use crate::configuration::session_state;
-use crate::exchange_strategy::{ExchangeStrategy, physical_rule};
+use crate::exchange_strategy::{ExchangeStrategy, Rule};
 use crate::extension::Extension;
 use crate::pushdown::{aggregates, top_k};
 use crate::tables::series_view::has_series_view;
@@ -84,15 +83,15 @@ fn has_one_row_at_most(plan: &LogicalPlan) -> bool {
 struct MeshExchange;
 
 impl ExchangeStrategy for MeshExchange {
-    fn rules(&self, single_node_rules: Vec<PhysicalRule>) -> Vec<PhysicalRule> {
+    fn rules(&self, single_node_rules: Vec<Rule>) -> Vec<Rule> {
         let leaf_rules = [
-            physical_rule("total_pushdown", |plan, _| aggregates::optimize_totals(plan)),
-            physical_rule("top_pushdown", |plan, _| top_k::optimize(plan)),
-            physical_rule("split_leaves", |plan, options| split_leaves(plan, options.execution.target_partitions)),
+            Rule::new("total_pushdown", |plan, _| aggregates::optimize_totals(plan)),
+            Rule::new("top_pushdown", |plan, _| top_k::optimize(plan)),
+            Rule::new("split_leaves", |plan, options| split_leaves(plan, options.execution.target_partitions)),
         ];
         // A series operator needs all rows of its table on one node.
         let rules = single_node_rules.into_iter().filter(|rule| rule.name() != "by_series");
-        let last = physical_rule("unreachable_limits", |plan, _| remove_unreachable_limits(plan));
+        let last = Rule::new("unreachable_limits", |plan, _| remove_unreachable_limits(plan));
         leaf_rules.into_iter().chain(rules).chain([last]).collect()
     }
 }

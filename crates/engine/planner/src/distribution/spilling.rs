@@ -1,10 +1,11 @@
 //! Configures the second plan of a statement that has run out of memory. Its sorts and groupings spill to disk.
 //!
-//! A first plan spills only the input of its views. Our own groupings and windows are much faster than those that can
-//! spill, and estimates are too coarse to tell in advance whether they will fit. The second plan differs as follows:
+//! A first plan spills only views, `WITH` queries and sharded groupings. Our other groupings and our windows are much
+//! faster than those that can spill, and estimates are too coarse to tell in advance whether they will fit. The second
+//! plan differs as follows:
 //!
 //! - It has one partition, and thus no `RepartitionExec`, which can deadlock when it spills (datafusion#24883).
-//! - It groups rows and computes windows with DataFusion's operators.
+//! - It has only the rules that declare that they can spill, so it groups rows and computes windows with DataFusion's operators.
 //! - Its strings are `Utf8`. A batch of dictionaries or views keeps the strings of other batches in memory.
 
 use std::sync::Arc;
@@ -19,11 +20,11 @@ use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::limit::GlobalLimitExec;
 use datafusion::physical_plan::sorts::sort::SortExec;
 use overlay_engine::execution::memory_grant::MemoryGrant;
-use overlay_engine::series;
 use overlay_sql::walk::Walk;
 
-use crate::exchange_strategy::physical_rule;
-use crate::operators::plan_properties;
+use super::tree::TreeExchange;
+use crate::configuration::physical_rules;
+use crate::exchange_strategy::{Rule, physical_rule};
 
 /// The most files that are merged at once. A merge would otherwise take all free memory for its buffers.
 const MERGED_FILES_MAX: usize = 32;
@@ -61,12 +62,8 @@ pub(crate) fn session(
         disk_manager: Arc::new(disk.with_max_spill_merge_fan_in(merged_files).build()?),
         ..RuntimeEnv::clone(template.runtime_env())
     };
-    let rules = template.physical_optimizers().iter().filter_map(|rule| match rule.name() {
-        "aggregate_pushdown" | "join_pushdown" | "top_k_filter" | "many_groups" | "value_sets" | "packed_sorts" => None,
-        "by_series" => Some(physical_rule("joins_by_series", |plan, _| series::planner::optimize_joins(plan))),
-        "fewer_claims" => Some(physical_rule("fewer_claims", |plan, _| plan_properties::optimize_for_spilling(plan))),
-        _ => Some(Arc::clone(rule)),
-    });
+    let is_enabled = |rule: &Rule| template.physical_optimizers().iter().any(|enabled| enabled.name() == rule.name());
+    let rules = physical_rules(&TreeExchange).into_iter().filter(is_enabled).filter_map(|rule| rule.second_plan);
     let full_sorts = physical_rule("full_sorts", |plan, _| without_large_top_k(plan));
     Ok(SessionStateBuilder::new_from_existing(template.clone())
         .with_config(config)

@@ -6,9 +6,8 @@ use datafusion::common::Result;
 use datafusion::physical_plan::ExecutionPlan;
 use overlay_engine::execution::leaf::OverlayScanExec;
 use overlay_engine::execution::{hash_join, packed_sort, value_sets};
-use overlay_sql::limits::allow_list::PhysicalRule;
 
-use crate::exchange_strategy::{ExchangeStrategy, physical_rule};
+use crate::exchange_strategy::{ExchangeStrategy, Rule};
 use crate::operators::{shared_scan, total_arguments};
 use crate::pushdown::{aggregates, conditions, joins, many_groups, top_k, top_k_filter};
 use crate::string_views;
@@ -19,30 +18,33 @@ pub struct TreeExchange;
 
 impl ExchangeStrategy for TreeExchange {
     /// Runs the pushdown rules first, before other rules insert operators above the leaves.
-    fn rules(&self, single_node_rules: Vec<PhysicalRule>) -> Vec<PhysicalRule> {
+    fn rules(&self, single_node_rules: Vec<Rule>) -> Vec<Rule> {
         let pushdown_rules = [
-            physical_rule("subquery_filters", |plan, _| conditions::push_subquery_filters(plan)),
-            physical_rule("aggregate_pushdown", |plan, _| aggregates::optimize(plan)),
-            physical_rule("join_pushdown", |plan, _| joins::optimize(plan)),
-            physical_rule("top_pushdown", |plan, _| top_k::optimize(plan)),
-            physical_rule("top_k_filter", |plan, _| top_k_filter::optimize(plan)),
-            physical_rule("annotate_leaves", |plan, _| annotate_leaves(plan)),
+            Rule::new("subquery_filters", |plan, _| conditions::push_subquery_filters(plan)).can_spill(),
+            Rule::new("aggregate_pushdown", |plan, _| aggregates::optimize(plan)),
+            Rule::new("join_pushdown", |plan, _| joins::optimize(plan)),
+            Rule::new("top_pushdown", |plan, _| top_k::optimize(plan)).can_spill(),
+            Rule::new("top_k_filter", |plan, _| top_k_filter::optimize(plan)),
+            Rule::new("annotate_leaves", |plan, _| annotate_leaves(plan)).can_spill(),
         ];
         let single_node_rules = single_node_rules.into_iter().flat_map(|rule| match rule.name() {
             "join_selection" => vec![
                 rule,
-                physical_rule("shared_build_sides", hash_join::share_build_sides),
-                physical_rule("join_keys", |plan, _| conditions::push_join_keys(plan)),
-                physical_rule("many_groups", |plan, _| many_groups::optimize(plan)),
-                physical_rule("view_keys", |plan, _| string_views::with_view_keys(plan)),
+                Rule::new("shared_build_sides", hash_join::share_build_sides).can_spill(),
+                Rule::new("join_keys", |plan, _| conditions::push_join_keys(plan)).can_spill(),
+                Rule::new("many_groups", |plan, _| many_groups::optimize(plan)),
+                Rule::new("view_keys", |plan, _| string_views::with_view_keys(plan)).can_spill(),
             ],
-            "by_series" => vec![rule, physical_rule("value_sets", value_sets::optimize)],
+            "by_series" => vec![
+                rule,
+                Rule::new("value_sets", value_sets::optimize),
+            ],
             "SanityCheckPlan" => vec![
                 rule,
-                physical_rule("shared_scans", |plan, _| shared_scan::optimize(plan)),
-                physical_rule("packed_sorts", |plan, _| packed_sort::optimize(plan)),
-                physical_rule("shared_hash_joins", hash_join::optimize),
-                physical_rule("total_arguments", |plan, _| total_arguments::optimize(plan)),
+                Rule::new("shared_scans", |plan, _| shared_scan::optimize(plan)).can_spill(),
+                Rule::new("packed_sorts", |plan, _| packed_sort::optimize(plan)),
+                Rule::new("shared_hash_joins", hash_join::optimize).can_spill(),
+                Rule::new("total_arguments", |plan, _| total_arguments::optimize(plan)).can_spill(),
             ],
             _ => vec![rule],
         });
