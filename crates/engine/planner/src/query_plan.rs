@@ -27,8 +27,8 @@ use overlay_engine::execution::hash_join::SharedHashJoinExec;
 use overlay_engine::execution::leaf::OverlayScanExec;
 use overlay_engine::execution::packed_sort::PackedSortExec;
 use overlay_engine::execution::scheduled_plan::{PlanScheduling, with_scheduling, without_scheduling};
+use overlay_engine::execution::spill::BlockFiles;
 use overlay_engine::series::SeriesExec;
-use overlay_engine::series::spill::BlockFiles;
 use overlay_scheduler::meter::Meter;
 use overlay_sql::upstream::offsets::UNREACHABLE_LIMIT;
 use overlay_sql::walk::Walk;
@@ -147,8 +147,8 @@ impl QueryPlan {
         Ok(true)
     }
 
-    /// Lets the views of the plan keep their input in `files` while memory is short.
-    pub fn enable_view_spilling(&mut self, files: BlockFiles) {
+    /// Lets our operators keep rows in `files` while memory is short.
+    pub fn enable_spilling(&mut self, files: BlockFiles) {
         if self.is_fast_path || self.is_pass_through() {
             return;
         }

@@ -6,7 +6,7 @@
 //! - [`yielding_join`] lets long-running joins yield and be cancelled.
 //! - [`metered_memory`] attributes operator memory to the query that uses it.
 //! - [`window_memory`] reserves the memory of DataFusion's window operators.
-//! - [`memory_grant`] sets memory aside for a plan that spills to disk.
+//! - [`memory_grant`] sets memory aside for a plan that spills to disk, and [`spill`] keeps an operator's rows there.
 //! - [`result_reservations`] delays queries until the result store has space for their estimated results.
 //! - [`unary_operator`] has the methods that operators with one input share, and [`aggregate_stages`] inspects
 //!   aggregates.
@@ -27,6 +27,7 @@ pub mod packed_sort;
 pub mod ranked_rows;
 pub mod result_reservations;
 pub mod scheduled_plan;
+pub mod spill;
 pub mod stream_adapter;
 pub mod unary_operator;
 pub mod value_sets;

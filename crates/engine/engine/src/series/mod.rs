@@ -22,7 +22,7 @@ pub mod planner;
 mod reduce;
 pub mod reduction;
 pub mod sorted_gap_fill;
-pub mod spill;
+mod spill;
 mod window;
 
 use std::fmt;

@@ -4,7 +4,6 @@
 //! becomes a few blocks of a file. Partitions are sorted by series, so a pass reads little more than its own rows.
 
 use std::collections::BTreeMap;
-use std::io;
 use std::sync::Arc;
 
 use arrow::array::{RecordBatch, UInt32Array};
@@ -12,27 +11,16 @@ use arrow::compute::take_record_batch;
 use arrow::ipc::CompressionType;
 use arrow::ipc::reader::StreamReader;
 use arrow::ipc::writer::{IpcWriteOptions, StreamWriter};
-use bytes::Bytes;
 use datafusion::common::{Result, internal_err};
 use datafusion::execution::TaskContext;
-use datafusion::execution::memory_pool::{MemoryLimit, MemoryPool};
+use datafusion::execution::memory_pool::MemoryPool;
 use overlay_columnar::zone_rows::gather::{PlacedSpan, SelectedRows, Span};
 use overlay_core::lengths::to_u32;
 
+use crate::execution::spill::{BlockFile, BlockFiles, KEPT_ROWS_PERCENT, is_used_beyond};
+
 /// The rows from which a block ends with its series. A smaller one would consist mostly of its header.
 const BLOCK_ROWS_MIN: usize = 512;
-
-/// A temporary file of numbered blocks. Its calls block the thread.
-pub trait BlockFile: Send + Sync {
-    /// Appends a block and returns its number.
-    fn append_block(&self, content: &[u8]) -> io::Result<usize>;
-
-    /// Returns a block as it was appended, or an error if it has changed.
-    fn read_block(&self, number: usize) -> io::Result<Bytes>;
-}
-
-/// Creates the files of one statement. It is an extension of the session's configuration; without it, views do not spill.
-pub struct BlockFiles(pub Box<dyn Fn() -> Box<dyn BlockFile> + Send + Sync>);
 
 /// The sources of one input that are on disk.
 pub(super) struct SpilledSources {
@@ -58,12 +46,9 @@ impl SpilledSources {
         })
     }
 
-    /// Returns whether further rows belong on disk. Half of the limit is left for computing the series.
+    /// Returns whether further rows belong on disk.
     pub fn is_memory_short(&self) -> bool {
-        match self.pool.memory_limit() {
-            MemoryLimit::Finite(bytes) => self.pool.reserved() > bytes / 2,
-            MemoryLimit::Infinite | MemoryLimit::Unknown => false,
-        }
+        is_used_beyond(&*self.pool, KEPT_ROWS_PERCENT)
     }
 
     pub fn is_empty(&self) -> bool {

@@ -1,7 +1,7 @@
 //! `MaterializeExec`, with which several parts of a plan read one evaluation of a subplan.
 //!
 //! Each copy keeps its own input, so the plan remains a tree. Only the input of the copy that starts first is executed.
-//! Its rows are charged to the statement's memory until the plan is dropped, and do not spill.
+//! Its rows are kept until the plan is dropped, on disk if memory is short.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -12,7 +12,6 @@ use arrow::datatypes::{Field, Schema, SchemaRef};
 use datafusion::catalog::Session;
 use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::common::{DataFusionError, Result, Statistics};
-use datafusion::execution::memory_pool::{MemoryConsumer, MemoryReservation};
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
 use datafusion::logical_expr::physical_planning_context::PhysicalPlanningContext;
 use datafusion::logical_expr::{LogicalPlan, UserDefinedLogicalNode};
@@ -27,8 +26,8 @@ use datafusion::physical_planner::{ExtensionPlanner, PhysicalPlanner};
 use futures::future::{BoxFuture, Shared, ready};
 use futures::stream::{self, BoxStream};
 use futures::{FutureExt, StreamExt, TryStreamExt};
-use overlay_columnar::array_size::batch_bytes;
 use overlay_engine::batches::new_batch;
+use overlay_engine::execution::spill::{BatchStore, StoredBatch};
 use overlay_engine::execution::unary_operator::{gathers_input, single_partition, unary_operator};
 use overlay_sql::syntax::materialize::Materialize;
 use parking_lot::Mutex;
@@ -37,8 +36,8 @@ use parking_lot::Mutex;
 type Evaluation = Shared<BoxFuture<'static, Result<Arc<Rows>, Arc<DataFusionError>>>>;
 
 struct Rows {
-    batches: Vec<RecordBatch>,
-    _memory: MemoryReservation,
+    batches: Vec<StoredBatch>,
+    store: BatchStore,
 }
 
 /// Creates the operators for the [`Materialize`] nodes of one plan.
@@ -110,23 +109,22 @@ impl ExecutionPlan for MaterializeExec {
     }
 }
 
-/// Collects the rows of `input`. Fails if they exceed the memory for plans.
+/// Collects the rows of `input`.
 async fn evaluate(input: Arc<dyn ExecutionPlan>, context: Arc<TaskContext>) -> Result<Arc<Rows>, Arc<DataFusionError>> {
-    let memory = MemoryConsumer::new("MaterializeExec").register(context.memory_pool());
+    let mut store = BatchStore::new("MaterializeExec", &context);
     let mut rows = execute_stream(input, context)?;
     let mut batches = Vec::new();
     while let Some(batch) = rows.try_next().await? {
-        memory.try_grow(batch_bytes(&batch) as usize)?;
-        batches.push(batch);
+        store.put(batch, &mut batches)?;
     }
-    Ok(Arc::new(Rows { batches, _memory: memory }))
+    Ok(Arc::new(Rows { batches, store }))
 }
 
 /// Waits for the rows, and returns them with the schema of one copy.
 async fn read(evaluation: Evaluation, schema: SchemaRef) -> Result<BoxStream<'static, Result<RecordBatch>>> {
     let rows = evaluation.await.map_err(DataFusionError::Shared)?;
     let batches = (0..rows.batches.len()).map(move |index| -> Result<RecordBatch> {
-        let batch = &rows.batches[index];
+        let batch = rows.store.get(&rows.batches[index])?;
         Ok(new_batch(&schema, batch.columns().to_vec(), batch.num_rows())?)
     });
     Ok(stream::iter(batches).boxed())

@@ -301,11 +301,11 @@ impl Execution<'_> {
         let id = context.query;
         let outline = plan.outline();
         runner.registry().log.plan(id, outline, self.planning_time, Arc::clone(&context.coverage.timeline));
-        let view_files = OperatorSpill::new(&runner.operator_spill, id, &context.meter);
+        let files = OperatorSpill::new(&runner.operator_spill, id, &context.meter);
         if runner.operator_spill.budget().bytes_max() > 0 {
-            plan.enable_view_spilling(view_files.block_files());
+            plan.enable_spilling(files.block_files());
         }
-        let fail = |error: DataFusionError| match view_files.failure() {
+        let fail = |error: DataFusionError| match files.failure() {
             Some(failure) => failure.with_node(runner.node.me()),
             None => execution_failure(&error, runner.node.me()),
         };

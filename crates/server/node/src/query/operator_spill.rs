@@ -16,7 +16,7 @@ use overlay_core::api::failure::Failure;
 use overlay_core::api::query_id::QueryId;
 use overlay_core::api::reason::Reason;
 use overlay_delivery::spill::SpillFile as _;
-use overlay_engine::series::spill::{BlockFile, BlockFiles};
+use overlay_engine::execution::spill::{BlockFile, BlockFiles};
 use overlay_results::spill_files::{DiskSpillFile, SpillDirectory, write_error_reason};
 use overlay_scheduler::meter::{Meter, Usage};
 use parking_lot::Mutex;
@@ -44,7 +44,7 @@ impl OperatorSpill {
         self.failure.get().cloned()
     }
 
-    /// Returns the source of files for the statement's views.
+    /// Returns the source of files for our own operators.
     pub fn block_files(&self) -> BlockFiles {
         let files = self.clone();
         BlockFiles(Box::new(move || -> Box<dyn BlockFile> { Box::new(files.new_file()) }))
