@@ -14,6 +14,8 @@ use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::{BinaryExpr, Distinct, Expr, ExprSchemable, LogicalPlan, LogicalPlanBuilder, cast, lit};
 use overlay_functions::canonical::CanonicalForm;
 
+use super::range_frames::has_range_offset;
+
 /// Functions that compare their arguments.
 const COMPARING_FUNCTIONS: [&str; 3] = ["nullif", "greatest", "least"];
 /// Aggregates that compare their arguments.
@@ -52,18 +54,21 @@ pub fn rewrite(mut expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> 
     Ok(Transformed::new_transformed(expr, is_changed))
 }
 
-/// Converts window sort keys to 64-bit integers. DataFusion does not support RANGE frames over intervals, and computes
+/// Converts window sort keys to wide integers. DataFusion does not support RANGE frames over intervals, and computes
 /// frame bounds in the key's type, which small integers could overflow.
 pub fn rewrite_windows(expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> {
     let Expr::WindowFunction(mut call) = expr else { return Ok(Transformed::no(expr)) };
     let mut is_changed = false;
+    let has_range_offset = has_range_offset(&call.params.window_frame);
     for key in &mut call.params.order_by {
-        let to_int64: fn(Expr) -> Expr = match key.expr.get_type(columns)? {
+        let widen: fn(Expr) -> Expr = match key.expr.get_type(columns)? {
             DataType::Duration(_) | DataType::Interval(_) => |length| CanonicalForm::Nanos.wrap(length),
+            DataType::UInt64 if has_range_offset => |large| cast(large, DataType::Decimal128(21, 0)),
+            DataType::UInt64 => continue,
             small if small.is_integer() && small != DataType::Int64 => |small| cast(small, DataType::Int64),
             _ => continue,
         };
-        key.expr = to_int64(std::mem::replace(&mut key.expr, lit(0_i64)));
+        key.expr = widen(std::mem::replace(&mut key.expr, lit(0_i64)));
         is_changed = true;
     }
     Ok(Transformed::new_transformed(Expr::WindowFunction(call), is_changed))

@@ -11,7 +11,7 @@ use arrow::datatypes::TimeUnit;
 use datafusion::common::tree_node::{Transformed, TransformedResult};
 use datafusion::common::{DFSchema, Result, ScalarValue};
 use datafusion::logical_expr::expr::WindowFunctionParams;
-use datafusion::logical_expr::{Expr, ExprSchemable, WindowFrameBound, WindowFrameUnits, cast};
+use datafusion::logical_expr::{Expr, ExprSchemable, WindowFrame, WindowFrameBound, WindowFrameUnits, cast};
 use datafusion::physical_plan::windows::{BoundedWindowAggExec, WindowAggExec, WindowExpr};
 use datafusion::physical_plan::{ExecutionPlan, InputOrderMode};
 use overlay_functions::canonical::interval_to_nanos;
@@ -30,10 +30,7 @@ pub fn rewrite(mut expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> 
     let Some(key) = order_by.first_mut().map(|key| &mut key.expr) else { return Ok(Transformed::no(expr)) };
     let key_type = key.get_type(columns)?;
     // DataFusion would accept the offset, which has no meaning for these types.
-    if frame.units == WindowFrameUnits::Range
-        && (is_string(&key_type) || key_type == DataType::Boolean)
-        && (has_offset(&frame.start_bound) || has_offset(&frame.end_bound))
-    {
+    if has_range_offset(frame) && (is_string(&key_type) || key_type == DataType::Boolean) {
         return sql_err!(
             FeatureNotSupported,
             "RANGE with an offset requires a number or a time in ORDER BY; use ROWS or GROUPS"
@@ -76,6 +73,11 @@ pub fn rewrite(mut expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> 
         *key = cast(cast(std::mem::take(key), Time64(TimeUnit::Nanosecond)), DataType::Int64);
     }
     Ok(Transformed::yes(expr))
+}
+
+/// Returns whether a bound of the frame is computed from the sort key.
+pub(super) fn has_range_offset(frame: &WindowFrame) -> bool {
+    frame.units == WindowFrameUnits::Range && (has_offset(&frame.start_bound) || has_offset(&frame.end_bound))
 }
 
 fn has_offset(bound: &WindowFrameBound) -> bool {
