@@ -34,8 +34,9 @@ impl VisitorMut for DesugarPass {
     type Break = SqlRejection;
 
     fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<SqlRejection> {
-        output_names::assign_names(query);
         values::cast_strings(query);
+        values::expand_subqueries(query);
+        output_names::assign_names(query);
         break_on_error(unsupported::check_order(query).and_then(|()| fetch::rewrite(query)))
     }
 

@@ -4,10 +4,13 @@ use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, Result};
 use datafusion::logical_expr::{self, ExprSchemable, LogicalPlan, LogicalPlanBuilder};
 use datafusion::sql::sqlparser::ast::{
-    CastKind, DataType, Expr, Query, SetExpr, TableAliasColumnDef, TableFactor, Value, ValueWithSpan, Values,
+    CastKind, DataType, Expr, Ident, OrderBy, OrderByExpr, OrderByKind, OrderByOptions, Query, SelectItem, SetExpr,
+    SetOperator, SetQuantifier, TableAliasColumnDef, TableFactor, Value, ValueWithSpan, Values,
 };
 
 use super::subqueries;
+use crate::ast_walk;
+use crate::rejection::TABLES_MAX;
 
 /// Casts the strings of a column to the date or timestamp type that its other values are written with.
 pub fn cast_strings(query: &mut Query) {
@@ -22,6 +25,40 @@ pub fn cast_strings(query: &mut Query) {
             }
         }
     }
+}
+
+/// Replaces a list that has subqueries with a union of its rows, because DataFusion evaluates `VALUES` while planning.
+pub fn expand_subqueries(query: &mut Query) {
+    let SetExpr::Values(values) = query.body.as_ref() else { return };
+    let is_subquery = |expr: &Expr| matches!(expr, Expr::Subquery(_) | Expr::Exists { .. } | Expr::InSubquery { .. });
+    if values.rows.len() as u64 > TABLES_MAX || !ast_walk::any_expr(values, is_subquery) {
+        return;
+    }
+    let position = Ident::new("row_number");
+    let names: Vec<Ident> = (1..=column_count(values)).map(|number| Ident::new(format!("column{number}"))).collect();
+    if values.rows.iter().any(|row| row.content.len() != names.len()) {
+        return;
+    }
+    let mut selects = Vec::new();
+    for (index, row) in values.rows.iter().enumerate() {
+        let number = Expr::value(Value::Number(index.to_string(), false));
+        let items = row.content.iter().zip(&names).chain([(&number, &position)]);
+        let items = items.map(|(expr, alias)| SelectItem::ExprWithAlias { expr: expr.clone(), alias: alias.clone() });
+        selects.push(SetExpr::Select(Box::new(subqueries::select(items.collect(), None))));
+    }
+    let Some(rows) = selects.into_iter().reduce(union_all) else { return };
+    let key = OrderByExpr { expr: Expr::Identifier(position), options: OrderByOptions::default(), with_fill: None };
+    let order_by = Some(OrderBy { kind: OrderByKind::Expressions(vec![key]), interpolate: None });
+    let subquery = Box::new(Query { order_by, ..subqueries::query(rows) });
+    let alias = Some(subqueries::table_alias("value_list"));
+    let table = TableFactor::Derived { lateral: false, subquery, alias, sample: None };
+    let columns = names.into_iter().map(|name| SelectItem::UnnamedExpr(Expr::Identifier(name)));
+    *query.body = SetExpr::Select(Box::new(subqueries::select(columns.collect(), Some(table))));
+}
+
+fn union_all(left: SetExpr, right: SetExpr) -> SetExpr {
+    let set_quantifier = SetQuantifier::All;
+    SetExpr::SetOperation { op: SetOperator::Union, set_quantifier, left: Box::new(left), right: Box::new(right) }
 }
 
 fn column_count(values: &Values) -> usize {
