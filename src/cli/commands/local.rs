@@ -1,5 +1,6 @@
 //! Loads the tables for `--local`: the configured datasets, and the files that a statement names in single quotes.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,8 +9,9 @@ use overlay_core::api::request::QueryKind;
 use overlay_core::plural::plural;
 use overlay_import::Options;
 use overlay_node::query::local::LocalQueryEngine;
-use overlay_sql::table_references::TableReferences;
+use overlay_sql::table_references::{TableReferences, named_columns};
 
+use super::import::STDIN;
 use super::import::files::stage;
 use crate::cli::arguments::GlobalArgs;
 use crate::cli::error::{CliError, Exit};
@@ -21,18 +23,46 @@ pub struct LocalTables {
     pub engine: LocalQueryEngine,
     /// The timeout of a query that specifies none.
     pub deadline: Duration,
-    /// Whether rows of a file were rejected, so that the result may be incomplete.
-    pub has_rejects: bool,
+    /// A warning for each file with rejected rows, so that the result may be incomplete.
+    pub rejects: Vec<String>,
 }
 
 /// Loads what `query` reads. A statement that reads only files needs no configuration.
 pub async fn open(global: &GlobalArgs, query: &QueryKind, interrupt: &Interrupt) -> Result<LocalTables, CliError> {
-    let TableReferences { files, names } = match query {
+    let references = match query {
         QueryKind::Sql(sql) => {
             TableReferences::of(sql).map_err(|error| CliError::new(Exit::USAGE, error.to_string()))?
         }
         QueryKind::Range(_) => TableReferences::default(),
     };
+    let can_read_twice = !references.files.is_empty() && !references.files.iter().any(|file| is_stream(file));
+    if let QueryKind::Sql(sql) = query
+        && let Some(columns) = named_columns(sql).filter(|_| can_read_twice)
+    {
+        // An error may be due to the other columns, or suggest one of them.
+        match load(global, &references, Some(columns), interrupt).await {
+            Ok(tables) if tables.engine.query(query, Some(0), tables.deadline, |_, _| Ok(())).await.is_ok() => {
+                return Ok(tables);
+            }
+            Err(error) if error.exit != Exit::USAGE => return Err(error),
+            _ => {}
+        }
+    }
+    load(global, &references, None, interrupt).await
+}
+
+/// Returns whether a location is standard input, a pipe or a device.
+fn is_stream(location: &str) -> bool {
+    location == STDIN || std::fs::metadata(location).is_ok_and(|metadata| !metadata.is_file() && !metadata.is_dir())
+}
+
+/// Loads some tables. Files may lack the columns that are not among `wanted_columns`.
+async fn load(
+    global: &GlobalArgs,
+    TableReferences { files, names }: &TableReferences,
+    wanted_columns: Option<BTreeSet<String>>,
+    interrupt: &Interrupt,
+) -> Result<LocalTables, CliError> {
     let target = Target::read(global);
     let is_read = |target: &Target| target.config.datasets.iter().any(|dataset| names.contains(&dataset.table));
     let mut tables = match target {
@@ -47,11 +77,12 @@ pub async fn open(global: &GlobalArgs, query: &QueryKind, interrupt: &Interrupt)
                 overlay_air_quality::extension(),
             );
             let engine = engine.map_err(CliError::failed)?;
-            LocalTables { engine, deadline: Duration::from_secs(DEADLINE_S_DEFAULT), has_rejects: false }
+            LocalTables { engine, deadline: Duration::from_secs(DEADLINE_S_DEFAULT), rejects: Vec::new() }
         }
     };
-    for file in &files {
-        let staged = stage(std::slice::from_ref(file), Options::default(), interrupt).await?.map_err(|error| {
+    for file in files {
+        let options = Options { wanted_columns: wanted_columns.clone(), ..Options::default() };
+        let staged = stage(std::slice::from_ref(file), options, interrupt).await?.map_err(|error| {
             let is_usage = error.is_usage();
             let error = CliError::from_import(error);
             // The library's hints name flags that only `overlay import` has.
@@ -64,11 +95,8 @@ pub async fn open(global: &GlobalArgs, query: &QueryKind, interrupt: &Interrupt)
         let report = &staged.prepared.report;
         let partition_dir = &staged.prepared.partition_dir;
         if let Some(first) = report.rejects.first() {
-            eprintln!(
-                "warning: the query omits {} of {file}; the first is {first}",
-                plural(report.rows_rejected, "row")
-            );
-            tables.has_rejects = true;
+            let rows = plural(report.rows_rejected, "row");
+            tables.rejects.push(format!("the query omits {rows} of {file}; the first is {first}"));
         }
         tables.engine.add_table(file, partition_dir).map_err(CliError::failed)?;
     }
@@ -87,5 +115,5 @@ async fn open_configured(target: &Target, interrupt: &Interrupt) -> Result<Local
         .await?;
     let opened = opened.map_err(CliError::context("the task that loads the data for --local stopped unexpectedly"))?;
     let engine = opened.map_err(|error| target.node_error(&error))?;
-    Ok(LocalTables { engine, deadline: Duration::from_secs(target.config.limits.deadline_s), has_rejects: false })
+    Ok(LocalTables { engine, deadline: Duration::from_secs(target.config.limits.deadline_s), rejects: Vec::new() })
 }

@@ -157,7 +157,8 @@ pub fn run_until(
             Ok(annotate(QueryExecutor::Leader(&client, options.time_zone), footer).await)
         } else {
             let local = local::open(global_args, &query, interrupt).await?;
-            has_rejects = local.has_rejects;
+            local.rejects.iter().for_each(|warning| eprintln!("warning: {warning}"));
+            has_rejects = !local.rejects.is_empty();
             let footer = query_local(&local, &query, options, interrupt).await?;
             Ok(annotate(QueryExecutor::Local(&local.engine, options.time_zone), footer).await)
         }

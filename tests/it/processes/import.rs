@@ -61,6 +61,16 @@ fn file_is_queryable_in_an_empty_directory() {
     assert_eq!(check(&["sql", "SELECT sum(pm25) AS s FROM 'sensors.csv'", "--local"], 0, &[]), "s\n11.5\n");
     assert!(check(&["sql", "DESCRIBE 'sensors.csv'", "--local"], 0, &[]).contains("pm25,DOUBLE"));
     assert_eq!(check(&["sql", "SELECT sum(n) AS s FROM 'Bad.csv'", "--local"], 3, &["Bad.csv:3"]), "s\n11\n");
+    // Only the named columns are loaded, but an error knows the others.
+    check(&["sql", "SELECT * FROM 'sensors.csv'", "--local", "-o", "sensors.parquet"], 0, &[]);
+    for file in ["sensors.csv", "sensors.parquet"] {
+        let local = |columns, code, patterns| {
+            check(&["sql", &format!("SELECT {columns} FROM '{file}'"), "--local"], code, patterns)
+        };
+        assert_eq!(local("min(Sensor) AS s, max(time)::text AS t", 0, &[]), "s,t\n007,2024-01-01 01:00:00+00\n");
+        assert_eq!(local("count(*) AS n", 0, &[]), "n\n3\n");
+        local("max(pm2)", 2, &["pm25"]);
+    }
 
     // In the foreground, so that a failed assertion stops the node.
     let up = start(&["up"]);

@@ -272,6 +272,9 @@ impl Import<'_> {
             .unwrap_or_default();
         let mut plan = Plan::new(targets, &staged, settings, existing)?;
         plan.unstated.0.extend(findings.unstated);
+        if let Some(wanted) = &options.wanted_columns {
+            plan.retain(wanted);
+        }
         let repeated = repeated_hour::resolve(&mut plan.targets, plan.key.as_deref(), &staged, settings, options)?;
         self.summary.report.notes.extend(findings.warning.into_iter().chain(repeated));
         if settings.spec.select.is_none() {

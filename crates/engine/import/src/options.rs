@@ -47,6 +47,9 @@ pub struct Options {
     pub identity: Identity,
     /// A column that is added to every row. It is the time column of a new table, unless the spec names another.
     pub arrival_time: Option<ArrivalTime>,
+    /// If present, columns whose names are not among these are left out, except that one remains. This is for a new table
+    /// with an empty spec. The others get the same types and values.
+    pub wanted_columns: Option<BTreeSet<String>>,
     /// Required if the spec has a `select`.
     pub planner: Option<Arc<dyn SelectPlanner>>,
     /// The file for all rejected rows, which is created only if there is one. It is JSON Lines if its extension is
@@ -164,6 +167,7 @@ impl Default for Options {
             companion: None,
             identity: Identity::Digest,
             arrival_time: None,
+            wanted_columns: None,
             planner: None,
             rejects_path: None,
             points: None,

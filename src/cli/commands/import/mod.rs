@@ -41,7 +41,7 @@ use crate::cli::interrupt::Interrupt;
 use crate::cli::target;
 
 /// The path that stands for standard input.
-const STDIN: &str = "-";
+pub(super) const STDIN: &str = "-";
 /// Time allowed after Ctrl-C to learn the outcome of a commit and to delete temporary files.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a dry run waits for the Leader before it assumes that the table is new.

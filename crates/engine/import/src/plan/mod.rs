@@ -14,6 +14,8 @@ mod time;
 pub mod time_options;
 mod widening;
 
+use std::collections::BTreeSet;
+
 use arrow::datatypes::DataType;
 use overlay_core::TableSchema;
 use overlay_core::table::dictionary_type;
@@ -91,6 +93,17 @@ impl Plan {
             time::choose_syntax(target, profile, settings)?;
         }
         Ok(plan)
+    }
+
+    /// Removes the columns that are not `wanted`, but leaves at least one. There must be no key.
+    pub fn retain(&mut self, wanted: &BTreeSet<String>) {
+        let is_wanted = |target: &Target| wanted.contains(&target.name);
+        if self.targets.iter().any(is_wanted) {
+            self.targets.retain(is_wanted);
+        } else {
+            self.targets.truncate(1);
+        }
+        self.time = self.targets.iter().position(|target| target.is_time);
     }
 
     /// Returns the index of the column that a setting of the spec names.

@@ -204,7 +204,8 @@ impl Visitor for Reader<'_> {
                 if format == Format::Arrow {
                     typed::decode(&name, || ipc_check::check(&mut seekable, &head, self.options.input_bytes_max))?;
                 }
-                let batches = typed::decode(&name, || typed::open(seekable, format, &head))?;
+                let wanted = self.options.wanted_columns.as_ref();
+                let batches = typed::decode(&name, || typed::open(seekable, format, &head, wanted))?;
                 let labels: Vec<_> = batches.schema().fields().iter().map(|field| field.name().clone()).collect();
                 self.recognize(&mut file, &labels.join(","), false)?;
                 self.check_labels(&name, 1, &labels)?;

@@ -1,5 +1,6 @@
 //! Reads Parquet and Arrow data, and maps its types to those that a table can store.
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::BufReader;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -7,11 +8,13 @@ use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, AsArray, RecordBatch, RecordBatchReader, make_array, new_null_array};
 use arrow::compute::{CastOptions, cast_with_options};
-use arrow::datatypes::{DataType, Field, FieldRef};
+use arrow::datatypes::{DataType, Field, FieldRef, Schema};
 use arrow::error::ArrowError;
 use arrow::ipc::reader::{FileReader, StreamReader};
 use overlay_core::table::dictionary_type;
+use parquet::arrow::ProjectionMask;
 use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
+use parquet::file::metadata::RowGroupMetaData;
 
 use super::text::CHUNK_BYTES;
 use crate::read::profile::{Column, Origin};
@@ -27,23 +30,44 @@ pub fn block_rows(row_bytes: usize) -> usize {
     (CHUNK_BYTES / row_bytes.max(1)).clamp(1, 1 << 16)
 }
 
-/// Opens a Parquet file, an Arrow file or an Arrow stream.
-pub fn open(file: File, format: Format, head: &[u8]) -> Result<Box<dyn RecordBatchReader>, ArrowError> {
+/// Opens a Parquet file, an Arrow file or an Arrow stream. The first may omit the columns that are not `wanted`.
+pub fn open(
+    file: File,
+    format: Format,
+    head: &[u8],
+    wanted: Option<&BTreeSet<String>>,
+) -> Result<Box<dyn RecordBatchReader>, ArrowError> {
     Ok(match format {
         Format::Parquet => {
             let builder = ParquetRecordBatchReaderBuilder::try_new(file)?;
-            let row_bytes = builder
-                .metadata()
-                .row_groups()
-                .iter()
-                .map(|group| usize::try_from(group.total_byte_size() / group.num_rows().max(1)).unwrap_or(0));
-            // Encoded values can be much smaller than decoded ones.
-            let row_bytes = row_bytes.max().unwrap_or(0).max(8 * builder.parquet_schema().num_columns());
-            Box::new(builder.with_batch_size(block_rows(row_bytes)).build()?)
+            let columns = match wanted.and_then(|wanted| wanted_positions(builder.schema(), wanted)) {
+                Some(positions) => ProjectionMask::roots(builder.parquet_schema(), positions),
+                None => ProjectionMask::all(),
+            };
+            let row_bytes = builder.metadata().row_groups().iter().map(|group| row_bytes(group, &columns)).max();
+            Box::new(builder.with_projection(columns).with_batch_size(block_rows(row_bytes.unwrap_or(0))).build()?)
         }
         _ if head.starts_with(ARROW_FILE_MAGIC) => Box::new(FileReader::try_new(BufReader::new(file), None)?),
         _ => Box::new(StreamReader::try_new(BufReader::new(file), None)?),
     })
+}
+
+/// Returns the positions of the wanted columns, or else of the first. Returns `None` if a name may depend on the others.
+fn wanted_positions(schema: &Schema, wanted: &BTreeSet<String>) -> Option<Vec<usize>> {
+    let names: Vec<String> = schema.fields().iter().map(|field| field.name().to_ascii_lowercase()).collect();
+    if names.is_empty() || names::distinct_labels(names.iter().map(String::as_str)) != names {
+        return None;
+    }
+    let positions: Vec<usize> = (0..names.len()).filter(|position| wanted.contains(&names[*position])).collect();
+    Some(if positions.is_empty() { vec![0] } else { positions })
+}
+
+/// Estimates the size of some columns in one row. Encoded values can be much smaller than decoded ones.
+fn row_bytes(group: &RowGroupMetaData, columns: &ProjectionMask) -> usize {
+    let chunks = group.columns().iter().enumerate().filter(|(leaf, _)| columns.leaf_included(*leaf));
+    let sizes = chunks.map(|(_, chunk)| usize::try_from(chunk.uncompressed_size() / group.num_rows().max(1)));
+    let sizes: Vec<usize> = sizes.map(Result::unwrap_or_default).collect();
+    sizes.iter().copied().fold(0, usize::saturating_add).max(8 * sizes.len())
 }
 
 /// Runs a step of a decoder. Decoders trust their input, so a panic means that the input is corrupt.

@@ -43,6 +43,12 @@ pub fn mark(expr: &mut ast::Expr) -> Result<(), SqlRejection> {
     Ok(())
 }
 
+/// Returns whether `expr` stands for a row.
+pub(crate) fn is_marker(expr: &ast::Expr) -> bool {
+    let ast::Expr::Value(literal) = expr else { return false };
+    matches!(&literal.value, ast::Value::SingleQuotedString(text) if text.starts_with(ROW_PREFIX))
+}
+
 /// Marks the argument of each `count(t)` in the query's own SELECT, if `t` is a table and certainly not a column.
 pub fn mark_table_names(query: &mut ast::Query, ctes: &NamedQueries<'_>) {
     let SetExpr::Select(select) = query.body.as_mut() else { return };
