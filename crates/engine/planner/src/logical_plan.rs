@@ -19,6 +19,7 @@ use overlay_sql::output_types::with_integer_fields;
 use overlay_sql::policy;
 use overlay_sql::semantics::subquery_order;
 use overlay_sql::syntax::lowering;
+use overlay_sql::syntax::with_queries::WithQueries;
 use overlay_sql::upstream::outer_tables;
 
 use crate::error::PlanError;
@@ -46,10 +47,12 @@ pub(crate) async fn plan_unchecked(
     sql: &str,
     mut statement: Statement,
 ) -> Result<LogicalPlan, PlanError> {
+    let mut with_queries = WithQueries::default();
     if let Some(query) = policy::query_of(&mut statement) {
         outer_tables::qualify(query);
+        with_queries = WithQueries::of(query);
     }
-    let planned = statement_to_plan(session, statement).await;
+    let planned = statement_to_plan(session, statement).await.and_then(|plan| with_queries.share(plan));
     planned.map_err(|error| match translate_with_names(&error, sql, table_names, extension) {
         Some(translated) => PlanError::Invalid(translated),
         None => PlanError::in_statement(&error, sql),

@@ -5,6 +5,7 @@ use datafusion::execution::SessionState;
 use datafusion::logical_expr::{JoinType, LogicalPlan};
 use overlay_sql::walk::any_node;
 
+use crate::pushdown::shared_rows;
 use crate::tables::query_tables::has_lookup_tables;
 
 /// Optimizes a plan, but leaves its calls of `now()` to [`crate::statement_time::bind`].
@@ -17,6 +18,11 @@ pub(crate) fn optimize_without_time(state: &mut SessionState, plan: &LogicalPlan
 
 /// Runs the analyzer and the logical optimizer, without the passes that would find little.
 pub(crate) fn optimize(state: &mut SessionState, plan: &LogicalPlan) -> Result<LogicalPlan> {
+    let optimized = run_passes(state, plan)?;
+    shared_rows::narrow(optimized, state)
+}
+
+fn run_passes(state: &mut SessionState, plan: &LogicalPlan) -> Result<LogicalPlan> {
     let needs_one_pass = is_optimized_in_one_pass(plan);
     if !needs_one_pass && !has_lookup_tables(plan) {
         return state.optimize(plan);

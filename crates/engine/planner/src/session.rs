@@ -55,7 +55,7 @@ use crate::plan_cache::{
     BoundPlan, CACHED_SQL_BYTES_MAX, PlanCache, PlanKey, RowSelection, is_cacheable, is_repeatable,
 };
 use crate::pushdown::aggregates::has_partial_state;
-use crate::pushdown::{early_grouping, join_order, shared_groupings};
+use crate::pushdown::{early_grouping, join_order};
 use crate::query_plan::{EarlyStopCauses, QueryPlan, plan_context, register_leaves, unwrap_lone_leaf};
 use crate::range_query::table_query;
 use crate::statement_time;
@@ -516,8 +516,7 @@ impl Planner {
                 // With few rows, estimating the inputs of joins would cost more than their order does.
                 let has_few_rows = is_small && !has_lookups;
                 let ordered = if has_few_rows { optimized.clone() } else { join_order::rewrite(optimized.clone())? };
-                let shared = if is_small { ordered } else { shared_groupings::rewrite(ordered)? };
-                with_views(early_grouping::rewrite(shared)?)?
+                with_views(early_grouping::rewrite(ordered)?)?
             }
             _ => with_views(optimized.clone())?,
         };

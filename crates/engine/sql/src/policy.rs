@@ -30,6 +30,7 @@ use crate::extension::SqlExtension;
 use crate::limits::{allow_list, expanded_size};
 use crate::rejection::{COLLECTED_ROWS_MAX, SQL_BYTES_MAX, SQL_NESTING_MAX, SQL_OPERATORS_MAX, SqlRejection};
 use crate::semantics::session_time::literal_str;
+use crate::syntax::with_queries::Hints;
 use crate::syntax::{asof_join, keywords, pivot, pivot_tokens, summarize, time_travel, unsupported};
 use crate::upstream::aggregate_order::COLLECTING_AGGREGATES;
 use crate::upstream::in_lists::is_null;
@@ -103,12 +104,15 @@ pub fn parse_as(dialect: Dialect, sql: &str, tables: &[PinnedTable]) -> Result<S
     }
     let tokens = tokenize(sql)?;
     let operators = count_operator_tokens(&tokens)?;
-    parse_with_stack(dialect, sql, tokens, tables, operators)
+    parse_with_stack(dialect, sql, tokens, tables, operators, Hints::default())
 }
 
 /// Parses the query of a built-in view. It may exceed the limit on operators, because it grows only in width.
+///
+/// Its `WITH` queries are `NOT MATERIALIZED` by default, so that the conditions of the view's reader reach each of them.
 pub fn parse_built_in(sql: &str) -> Result<Statement, SqlRejection> {
-    parse_with_stack(Dialect::Overlay, sql, tokenize(sql)?, &[], SQL_OPERATORS_MAX)
+    let hints = Hints { default: Some(ast::CteAsMaterialized::NotMaterialized), ..Hints::default() };
+    parse_with_stack(Dialect::Overlay, sql, tokenize(sql)?, &[], SQL_OPERATORS_MAX, hints)
 }
 
 fn parse_with_stack(
@@ -117,17 +121,20 @@ fn parse_with_stack(
     tokens: Vec<TokenWithSpan>,
     tables: &[PinnedTable],
     operators: usize,
+    hints: Hints,
 ) -> Result<Statement, SqlRejection> {
     let stack = BASE_STACK_BYTES + (operators + SQL_NESTING_MAX) * STACK_BYTES_PER_OPERATOR;
-    stacker::maybe_grow(stack, stack + BASE_STACK_BYTES, || parse_checked(dialect, sql, tokens, tables))
+    stacker::maybe_grow(stack, stack + BASE_STACK_BYTES, || parse_checked(dialect, sql, tokens, tables, hints))
 }
 
 fn parse_checked(
     dialect: Dialect,
     sql: &str,
-    tokens: Vec<TokenWithSpan>,
+    mut tokens: Vec<TokenWithSpan>,
     tables: &[PinnedTable],
+    mut hints: Hints,
 ) -> Result<Statement, SqlRejection> {
+    hints.extract(&mut tokens);
     let uses_catalog = dialect == Dialect::Postgres && postgres::uses_catalog(&tokens);
     let parse = |sql: &str, mut tokens: Vec<TokenWithSpan>| -> Result<VecDeque<Statement>, SqlRejection> {
         if uses_catalog {
@@ -161,6 +168,7 @@ fn parse_checked(
     };
     check_statement(&statement)?;
     if let Some(query) = query_of(&mut statement) {
+        hints.apply(query);
         pivot::rewrite(query)?;
         if dialect == Dialect::Postgres {
             postgres::column_names::assign(query);

@@ -58,11 +58,6 @@ pub enum SqlRejection {
              frame or use GROUP BY"
     )]
     WindowFrameTooLarge(String),
-    #[error(
-        "the WITH query {0:?} calls random() or uuid() and is referenced more than once, which is not supported; \
-         reference it once, for example with FILTER or a window function"
-    )]
-    VolatileWith(String),
     #[error("HAVING and QUALIFY cannot refer to {0:?}, which calls random() or uuid(); filter in an outer query")]
     VolatileAlias(String),
     #[error("{feature} is not supported; {alternative}")]

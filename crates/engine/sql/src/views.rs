@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use arrow::datatypes::Schema;
 use datafusion::sql::parser::Statement;
-use datafusion::sql::sqlparser::ast::{self, Ident, ObjectName, Query, Visitor};
+use datafusion::sql::sqlparser::ast::{self, ObjectName, Query, Visitor};
 use overlay_core::TableSchema;
 use overlay_core::api::request::SCHEMA;
 use overlay_core::api::sql_state::{SqlError, SqlState};
@@ -21,7 +21,6 @@ use overlay_core::view::ViewQuery;
 
 use crate::limits::expanded_size;
 use crate::rejection::{SQL_BYTES_MAX, SQL_OPERATORS_MAX, SqlRejection, VIEWS_MAX};
-use crate::semantics::volatile_copies;
 use crate::syntax::column_scope::normalize_ident;
 use crate::write::{checked_schema, stored_type};
 use crate::{ast_walk, policy};
@@ -108,8 +107,6 @@ struct Expansion<'a> {
     parsed: Vec<ParsedView>,
     /// The number of tables that each parsed view expands to.
     table_counts: BTreeMap<String, u64>,
-    /// The parsed views that call a volatile function, directly or through another view.
-    volatile_views: Vec<Ident>,
     bytes: usize,
     operators: usize,
     copies: u64,
@@ -134,7 +131,6 @@ impl Expansion<'_> {
         for view in referenced_views(statement, visible) {
             self.add_view(view)?;
         }
-        volatile_copies::check_views(statement, &self.volatile_views)?;
         expanded_size::check_with_views(statement, &self.table_counts, &mut self.copies)
     }
 
@@ -143,9 +139,6 @@ impl Expansion<'_> {
         match policy::parse(sql, self.tables) {
             Ok(Statement::Statement(mut query)) => {
                 let table_count = self.add_statement(sql, &mut query, self.tables)?;
-                if volatile_copies::is_volatile(&query, &self.volatile_views) {
-                    self.volatile_views.extend(self.path.last().map(|name| Ident::new(&**name)));
-                }
                 Ok((Statement::Statement(query), table_count))
             }
             Ok(_) => Err(SqlRejection::Syntax("the query of a view cannot be EXPLAIN".to_owned())),

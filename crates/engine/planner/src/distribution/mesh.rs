@@ -12,9 +12,9 @@ use datafusion::logical_expr::{Expr, FetchType, LogicalPlan};
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::limit::LocalLimitExec;
 use overlay_engine::execution::leaf::OverlayScanExec;
-use overlay_sql::syntax::materialize::is_materialized;
+use overlay_sql::syntax::materialize::Materialize;
 use overlay_sql::upstream::offsets::UNREACHABLE_LIMIT;
-use overlay_sql::walk::{Walk, any_expr, any_node};
+use overlay_sql::walk::{PlanWalk, Walk, any_expr, any_node};
 
 use crate::configuration::session_state;
 use crate::exchange_strategy::{ExchangeStrategy, Rule};
@@ -41,7 +41,7 @@ pub(crate) fn session(tree: &SessionState, extension: &Extension) -> SessionStat
 ///
 /// # Errors
 /// Fails if a scalar subquery may return several rows. As a join, it would multiply rows instead of raising an error.
-/// Also fails if the query reads a series view, or materializes rows.
+/// Also fails if the query reads a series view, or must materialize rows.
 pub(crate) fn checked_query(statement: LogicalPlan) -> Result<LogicalPlan> {
     let query = match statement {
         LogicalPlan::Explain(explain) => Arc::unwrap_or_clone(explain.plan),
@@ -58,10 +58,12 @@ pub(crate) fn checked_query(statement: LogicalPlan) -> Result<LogicalPlan> {
     if has_series_view(&query) {
         return plan_err!("a view is computed by series on the Leader");
     }
-    if any_node(&query, |node| Ok(is_materialized(node)))? {
-        return plan_err!("the outer rows of a subquery are computed once on the Leader");
-    }
-    Ok(query)
+    let repeat_input = |node: LogicalPlan| match Materialize::from_plan(&node) {
+        Some(copy) if copy.is_optional => Ok(Transformed::yes(copy.input.as_ref().clone())),
+        Some(_) => plan_err!("rows that several parts of the statement read are computed once on the Leader"),
+        None => Ok(Transformed::no(node)),
+    };
+    query.transform_up_deep(repeat_input).data()
 }
 
 /// `LogicalPlan::max_rows` is not an upper bound for all plans: it counts no row for a SELECT without FROM.

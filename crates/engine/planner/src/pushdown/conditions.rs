@@ -30,7 +30,7 @@ use crate::operators::aggregate_merge::AggregateMergeExec;
 use crate::pushdown::scan_source::{stored_rows, without_string_cast};
 
 /// The most rows of a table without a condition that may be a list of chosen series.
-pub(super) const LISTED_ROWS_MAX: u64 = 64;
+const LISTED_ROWS_MAX: u64 = 64;
 
 type Plan = Arc<dyn ExecutionPlan>;
 

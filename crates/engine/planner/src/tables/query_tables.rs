@@ -92,7 +92,7 @@ pub(crate) fn has_lookup_tables(plan: &LogicalPlan) -> bool {
 }
 
 /// Returns the row count of the table that `scan` reads, or `None` unless it is a stored table with statistics.
-pub(crate) fn stored_rows(scan: &TableScan) -> Option<u64> {
+fn stored_rows(scan: &TableScan) -> Option<u64> {
     let table = scanned_provider::<OverlayTable>(scan)?;
     table.pinned().partitions.iter().map(PinnedPartition::rows).sum()
 }

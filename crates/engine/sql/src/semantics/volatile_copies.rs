@@ -1,7 +1,5 @@
 //! Calls of `random()` and `uuid()` that DataFusion's SQL planner would copy or merge.
 //!
-//! - It plans a `WITH` query once per reference, so each reference would see other values. PostgreSQL evaluates the
-//!   query once. Such a statement is rejected.
 //! - It replaces an output name in `HAVING` or `QUALIFY` by its expression, which would be evaluated again. PostgreSQL
 //!   allows no output names there. Such a statement is rejected.
 //! - It computes equal aggregates, window functions and group keys once. Repeated ones in a select list are labelled,
@@ -11,7 +9,7 @@ use std::collections::HashSet;
 use std::ops::ControlFlow;
 
 use datafusion::sql::sqlparser::ast::{
-    Expr, Ident, ObjectName, Query, Select, SelectItem, Statement, Value, Visit, VisitorMut,
+    Expr, Ident, ObjectName, Select, SelectItem, Statement, Value, Visit, VisitorMut,
 };
 
 use crate::ast_walk;
@@ -27,21 +25,6 @@ pub fn rewrite(statement: &mut Statement) -> Result<(), SqlRejection> {
         return Ok(());
     }
     ast_walk::visit_mut(statement, &mut VolatileCopies::default()).break_value().map_or(Ok(()), Err)
-}
-
-/// Rejects a statement whose `WITH` query would be copied although it reads one of the volatile `views`.
-pub fn check_views(statement: &mut Statement, views: &[Ident]) -> Result<(), SqlRejection> {
-    if views.is_empty() {
-        return Ok(());
-    }
-    let mut copies = VolatileCopies { volatile_ctes: views.to_vec(), label_count: 0 };
-    ast_walk::visit_mut(statement, &mut copies).break_value().map_or(Ok(()), Err)
-}
-
-/// Returns whether a statement calls a volatile function, or reads one of the volatile `views`.
-pub fn is_volatile(statement: &Statement, views: &[Ident]) -> bool {
-    has_volatile_call(statement)
-        || matches!(statement, Statement::Query(query) if views.iter().any(|view| count_references(query, view) > 0))
 }
 
 fn is_named(name: &ObjectName, expected: &str) -> bool {
@@ -80,19 +63,8 @@ fn mentions(condition: &Option<Expr>, column: &Ident) -> bool {
     })
 }
 
-/// Counts the references to a table. Ignores case and shadowing, so it may count too many but never too few.
-fn count_references(query: &Query, table: &Ident) -> usize {
-    let mut count = 0;
-    ast_walk::for_each_relation(query, |name| {
-        count += usize::from(is_named(name, &table.value));
-    });
-    count
-}
-
 #[derive(Default)]
 struct VolatileCopies {
-    /// The `WITH` queries visited so far that call a volatile function, directly or through another `WITH` query.
-    volatile_ctes: Vec<Ident>,
     label_count: usize,
 }
 
@@ -114,21 +86,6 @@ impl VolatileCopies {
 
 impl VisitorMut for VolatileCopies {
     type Break = SqlRejection;
-
-    fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<SqlRejection> {
-        for table in query.with.iter().flat_map(|with| &with.cte_tables) {
-            if has_volatile_call(&table.query)
-                || self.volatile_ctes.iter().any(|other| count_references(&table.query, other) > 0)
-            {
-                let name = &table.alias.name;
-                if count_references(query, name) - count_references(&table.query, name) > 1 {
-                    return ControlFlow::Break(SqlRejection::VolatileWith(name.value.clone()));
-                }
-                self.volatile_ctes.push(name.clone());
-            }
-        }
-        ControlFlow::Continue(())
-    }
 
     fn post_visit_select(&mut self, select: &mut Select) -> ControlFlow<SqlRejection> {
         let mut items = HashSet::new();

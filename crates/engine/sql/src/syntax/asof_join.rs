@@ -131,7 +131,7 @@ pub(super) fn with_pushable_conditions(rows: LogicalPlanBuilder, predicate: &Exp
 }
 
 /// Returns whether `expr` contains a subquery or refers to an outer query.
-pub(crate) fn has_subquery(expr: &Expr) -> bool {
+pub fn has_subquery(expr: &Expr) -> bool {
     let is_subquery = |expr: &Expr| {
         Ok(matches!(expr, Expr::ScalarSubquery(_) | Expr::InSubquery(_) | Expr::Exists(_) | Expr::SetComparison(_)))
     };

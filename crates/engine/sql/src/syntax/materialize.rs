@@ -11,19 +11,41 @@ use datafusion::logical_expr::{Expr, Extension, LogicalPlan, UserDefinedLogicalN
 /// Returns the rows of its input, in no particular order. All copies of a node return the same rows.
 ///
 /// Any copy may compute the rows for the others. Their inputs must therefore stay equivalent: no condition, limit or
-/// projection may move below this node, and the input may not refer to an outer query.
+/// projection may move below only one of them, and the input may not refer to an outer query.
 #[derive(Debug, Clone, Eq)]
 pub struct Materialize {
     /// The allocation that all copies share. A counter would repeat in built-in views, which are lowered separately.
     identity: Arc<()>,
-    input: Arc<LogicalPlan>,
+    pub input: Arc<LogicalPlan>,
+    /// Whether the input returns the same rows each time, so that the node only saves time.
+    pub is_optional: bool,
 }
 
 impl Materialize {
-    /// Returns `input` below a new node.
+    /// Returns `input`, whose rows may differ each time, below a new node.
     pub fn wrap(input: LogicalPlan) -> LogicalPlan {
-        let node = Materialize { identity: Arc::new(()), input: Arc::new(input) };
-        LogicalPlan::Extension(Extension { node: Arc::new(node) })
+        Materialize { identity: Arc::new(()), input: Arc::new(input), is_optional: false }.into_plan()
+    }
+
+    /// Returns `input`, whose rows are the same each time, below a new node.
+    pub fn for_speed(input: LogicalPlan) -> LogicalPlan {
+        Materialize { identity: Arc::new(()), input: Arc::new(input), is_optional: true }.into_plan()
+    }
+
+    /// Returns the node that `plan` is, if it is of this kind.
+    pub fn from_plan(plan: &LogicalPlan) -> Option<&Materialize> {
+        let LogicalPlan::Extension(extension) = plan else { return None };
+        extension.node.as_any().downcast_ref()
+    }
+
+    /// Returns a copy with another input. All other copies must get an equivalent one.
+    pub fn with_input(&self, input: LogicalPlan) -> Materialize {
+        Materialize { input: Arc::new(input), ..self.clone() }
+    }
+
+    /// Returns the node as a plan.
+    pub fn into_plan(self) -> LogicalPlan {
+        LogicalPlan::Extension(Extension { node: Arc::new(self) })
     }
 
     /// Returns a number that only the copies of this node have, for as long as one of them exists.
@@ -52,7 +74,7 @@ impl Hash for Materialize {
 
 /// Returns whether `plan` is a [`Materialize`].
 pub fn is_materialized(plan: &LogicalPlan) -> bool {
-    matches!(plan, LogicalPlan::Extension(extension) if extension.node.as_any().is::<Materialize>())
+    Materialize::from_plan(plan).is_some()
 }
 
 impl UserDefinedLogicalNodeCore for Materialize {
@@ -77,6 +99,6 @@ impl UserDefinedLogicalNodeCore for Materialize {
     }
 
     fn with_exprs_and_inputs(&self, _: Vec<Expr>, mut inputs: Vec<LogicalPlan>) -> Result<Materialize> {
-        Ok(Materialize { identity: Arc::clone(&self.identity), input: Arc::new(inputs.swap_remove(0)) })
+        Ok(self.with_input(inputs.swap_remove(0)))
     }
 }

@@ -5,7 +5,7 @@
 //! - [`asof_join`], [`distinct_on`], and [`quantified`] for `ANY` and `ALL`;
 //! - [`gap_fill`], [`summarize`], and [`lateral`] for the nearest row and for a series per row;
 //! - [`dependent_join`] for other correlated subqueries, with [`outer_references`] and [`materialize`];
-//! - [`whole_rows`] for `count(t.*)`.
+//! - [`with_queries`] for a `WITH` query that is used twice, and [`whole_rows`] for `count(t.*)`.
 //!
 //! Expanded to simpler syntax:
 //! - [`pivot`] with [`pivot_tokens`], [`unpivot`], [`fetch`], [`like_escape`], and [`row_values`] for row comparisons;
@@ -53,3 +53,4 @@ pub mod unpivot;
 pub mod unsupported;
 pub mod values;
 pub mod whole_rows;
+pub mod with_queries;

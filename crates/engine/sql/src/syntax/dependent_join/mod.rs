@@ -9,7 +9,7 @@
 
 mod domain;
 mod outer_values;
-mod repeatable;
+pub(super) mod repeatable;
 
 use std::cell::Cell;
 use std::collections::BTreeSet;

@@ -86,7 +86,7 @@ fn is_filtered_join(plan: &LogicalPlan) -> bool {
 /// Returns whether every run of `plan` gives the same values in `columns`, once [`break_ties`] has been applied.
 ///
 /// Columns are traced by their unqualified names, which can only include too many.
-pub(super) fn is_repeatable(plan: &LogicalPlan, columns: &BTreeSet<Column>) -> Result<bool> {
+pub(crate) fn is_repeatable(plan: &LogicalPlan, columns: &BTreeSet<Column>) -> Result<bool> {
     let mut needed: BTreeSet<String> = columns.iter().map(|column| column.name.clone()).collect();
     let mut is_repeatable = true;
     plan.apply_deep(|node| {
