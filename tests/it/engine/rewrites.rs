@@ -556,7 +556,7 @@ async fn percentiles_and_distinct_counts_of_many_rows_match_the_reference() {
         ("median(round(pm)), quantile_disc(level, 0.3)", "", 0, "percentiles("),
         ("ok, median(round(pm)), count(DISTINCT status)", "GROUP BY 1", 1, "distinct_count("),
         ("count(DISTINCT status || id::text)", "", 1, "distinct_count("),
-        ("count(DISTINCT id)", "", 1, "distinct_count("),
+        ("count(DISTINCT id)", "", 1, "ShardedAggregateExec"),
         ("level, count(DISTINCT id)", "GROUP BY 1", 2, "distinct_count("),
     ] {
         let sql = format!("SELECT {columns} FROM observations {clauses}");

@@ -90,18 +90,85 @@ async fn concurrent_statements_spill_and_return_the_same_rows() {
     assert!(plan.contains("SortExec") && !plan.contains("RepartitionExec"), "{plan}");
 }
 
-/// The first plan has an operator of its own for a table of 2^18 rows or more with many groups.
-#[tokio::test]
-async fn many_groups_of_a_large_table_spill() {
-    let cluster = start(TestTopology::Embedded, json!({ "memory_bytes_max": "8MiB", "threads": 2 })).await;
-    let create = "CREATE TABLE passes AS SELECT n * 7919 % 100000 AS segment, m AS lap \
-                  FROM generate_series(1, 3) AS s(m), generate_series(1, 100000) AS t(n)";
+/// Starts a node with little memory, and a table that is large enough for Overlay's own groupings. Its rows are numbered
+/// from 1 to 3 (`lap`), and from 1 to 100,000 (`n`).
+async fn start_with_passes(spill_bytes_max: &str) -> Cluster {
+    let limits = json!({ "memory_bytes_max": "8MiB", "spill_bytes_max": spill_bytes_max, "threads": 2 });
+    let cluster = start(TestTopology::Embedded, limits).await;
+    let create = "CREATE TABLE passes AS SELECT n, lap, nullif(n * 7919 % 100000 - 50000, 0)::int AS segment, \
+                  CASE WHEN n % 100 > 1 THEN 'note ' || n || ' ' || lap WHEN n % 100 = 1 THEN '' END AS note, \
+                  'van ' || n % 7 AS van FROM generate_series(1, 3) AS s(lap), generate_series(1, 100000) AS t(n)";
     cluster.client().execute(sql(create)).await.unwrap();
-    let statement = "SELECT count(*), sum(n), sum(top) FROM \
-                     (SELECT count(*) AS n, max(lap) AS top FROM passes GROUP BY segment, lap)";
+    cluster
+}
+
+#[tokio::test]
+#[ignore = "long"]
+async fn many_groups_and_shared_rows_spill() {
+    let cluster = start_with_passes("1GiB").await;
+    let grouping = "ShardedAggregateExec";
+    let cases: [(&str, &str, &[&str]); 6] = [
+        (
+            grouping,
+            "SELECT count(*), count(segment), sum(segment), sum(c), sum(top) FROM \
+             (SELECT segment, count(*) AS c, max(lap) AS top FROM passes GROUP BY segment, lap)",
+            &["300000|299997|-150000|300000|600000"],
+        ),
+        (grouping, "SELECT count(DISTINCT note) FROM passes", &["294001"]),
+        // The first key is the same in nearly all groups, and the second is a string.
+        (
+            "top=3",
+            "SELECT coalesce(note, 'none'), count(*), sum(n) FROM passes GROUP BY note ORDER BY 2 DESC, note LIMIT 3",
+            &["|3000|149853000", "none|3000|150150000", "note 10 1|1|10"],
+        ),
+        // An operand has a dictionary, and all sort keys are numbers.
+        (
+            "top=4",
+            "SELECT n, lap, max(van) FROM passes GROUP BY n, lap ORDER BY count(*), n DESC, lap LIMIT 2 OFFSET 2",
+            &["100000|3|van 5", "99999|1|van 4"],
+        ),
+        (
+            grouping,
+            "SELECT count(*), count(DISTINCT van) FROM (SELECT DISTINCT van, segment, note FROM passes)",
+            &["296000|7"],
+        ),
+        (
+            "MaterializeExec",
+            "WITH s AS (SELECT note, van, random() < 0.5 AS fit FROM passes) SELECT sum(n), max(last) FROM \
+             (SELECT count(note) AS n, max(van) AS last FROM s WHERE fit \
+              UNION ALL SELECT count(note), max(van) FROM s WHERE NOT fit)",
+            &["297000|van 6"],
+        ),
+    ];
+    for (operator, statement, expected) in cases {
+        assert_eq!(cluster.query(sql(statement)).await.expect(statement).ordered_rows, expected, "{statement}");
+        let plan = cluster.query(sql(&format!("EXPLAIN ANALYZE {statement}"))).await.unwrap().rows.concat();
+        // The second plan has no sharded groupings, so those have spilled without starting again.
+        assert!(plan.contains(operator), "{statement}\n{plan}");
+    }
+    wait_for_files(&cluster, false).await;
+
+    // Each statement needs the disk.
+    let cluster = start_with_passes("64KiB").await;
+    for (_, statement, _) in cases {
+        assert_fails(&cluster, statement, Reason::SpillFull, "limits.spill_bytes_max").await;
+    }
+}
+
+/// The groups fit in memory, but not the rows that the first tables set aside.
+#[tokio::test]
+#[ignore = "long"]
+async fn memory_of_a_grouping_grows_with_its_groups_and_not_with_its_rows() {
+    let limits = json!({ "memory_bytes_max": "48MiB", "spill_bytes_max": 0, "threads": 2 });
+    let cluster = start(TestTopology::Embedded, limits).await;
+    let create = "CREATE TABLE passes AS SELECT (n + lap % 2 * 100000) * 7919 AS segment, lap \
+                  FROM generate_series(1, 80) AS s(lap), generate_series(1, 100000) AS t(n)";
+    cluster.client().execute(sql(create)).await.unwrap();
+    let statement =
+        "SELECT count(*), min(n), sum(laps) FROM (SELECT count(*) AS n, sum(lap) AS laps FROM passes GROUP BY segment)";
     let plan = cluster.query(sql(&format!("EXPLAIN {statement}"))).await.unwrap().rows.concat();
     assert!(plan.contains("ShardedAggregateExec"), "{plan}");
-    assert_eq!(cluster.query(sql(statement)).await.unwrap().rows, ["300000|300000|600000"]);
+    assert_eq!(cluster.query(sql(statement)).await.unwrap().rows, ["200000|40|324000000"]);
 }
 
 /// The sort writes more files than the whole limit could buffer.

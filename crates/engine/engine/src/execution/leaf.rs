@@ -465,7 +465,7 @@ impl OverlayScanExec {
 const DISTINCT_SAMPLE_ROWS_MIN: usize = 4096;
 
 /// The row count from which a statement takes long enough to be worth the operators for large inputs.
-const MANY_ROWS: usize = 1 << 18;
+pub const MANY_ROWS: usize = 1 << 18;
 
 /// Returns whether a leaf of `plan` is expected to return many plain rows.
 pub fn reads_many_rows(plan: &Arc<dyn ExecutionPlan>) -> bool {

@@ -48,7 +48,7 @@ impl RankedRows {
 }
 
 /// Returns a number for each of `values` that never descends in the sort order of `options`.
-pub(super) fn ascending_ranks(values: &Int64Array, options: SortOptions) -> Vec<i64> {
+pub(crate) fn ascending_ranks(values: &Int64Array, options: SortOptions) -> Vec<i64> {
     let flip = if options.descending { -1 } else { 0 };
     let mut ranks: Vec<i64> = values.values().iter().map(|key| key ^ flip).collect();
     if let Some(nulls) = values.nulls() {

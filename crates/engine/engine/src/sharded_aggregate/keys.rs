@@ -1,82 +1,219 @@
-//! Evaluates the keys of a grouping, and chooses the shard of each row.
+//! Packs the keys of a row into 64-bit *words*, which are hashed and compared in place of the keys.
+//!
+//! | Key | Bits in the words |
+//! |---|---|
+//! | A number, time or Boolean | Its [`ordered`] key in as many bits as its type needs, and one bit for NULL |
+//! | A column with a dictionary | The id of its string. Each entry of a dictionary is looked up once. |
+//! | Another string | Its hash, which is 0 for NULL. The string accompanies the words, and is compared if they are equal. |
 
 use std::hash::BuildHasher;
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, AsArray, DictionaryArray, RecordBatch, UInt16Array, UInt32Array};
-use arrow::compute::take;
-use arrow::datatypes::{Int32Type, Int64Type, SchemaRef};
+use arrow::array::{Array, ArrayRef, AsArray, Int64Array, RecordBatch, StringArray, UInt16Array};
+use arrow::buffer::{BooleanBuffer, NullBuffer};
+use arrow::compute::{cast, take};
+use arrow::datatypes::{DataType, Schema, SchemaRef};
 use datafusion::common::Result;
 use datafusion::common::hash_utils::RandomState;
+use datafusion::execution::memory_pool::MemoryReservation;
 use datafusion::physical_expr::PhysicalExpr;
-use datafusion::physical_expr::expressions::Column;
+use datafusion::physical_expr::expressions::{CaseExpr, CastExpr, Column, Literal};
 use datafusion::physical_expr::utils::reassign_expr_columns;
 use overlay_columnar::ordered;
 use overlay_core::table::dictionary_type;
+use overlay_functions::exact_cast;
+use parking_lot::Mutex;
 
-use crate::aggregation::is_cheap_row_expression;
-use crate::aggregation::merge::GroupMerger;
-use crate::batches::schema_of;
-use crate::execution::leaf::OverlayScanExec;
+use super::table::{GroupTable, KeyShape};
+use crate::aggregation::merge::DistinctKeys;
+use crate::aggregation::{encode_as_integers, has_few_nodes, is_cheap_row_expression};
+use crate::lookup::STRING_BYTES_MAX;
 use crate::scan::predicate::project_expr;
 use crate::scan::zone_groups::resolution;
 
-/// The most rows of a sample.
-const SAMPLE_ROWS_MAX: usize = 4096;
-
-/// Marks a string whose shard has not been computed.
-const NO_SHARD: u32 = u32::MAX;
-
-/// The keys of a grouping of a leaf, and the groups that they form in a sample of adjacent rows, matching or not.
+/// The keys of a grouping, and their places in the words.
 #[derive(Debug)]
-pub struct GroupKeys {
-    /// Each key, over only the listed columns of the leaf.
-    keys: Vec<(Arc<dyn PhysicalExpr>, Vec<usize>)>,
-    /// The keys as a [`GroupMerger`] takes them.
-    schema: SchemaRef,
-    /// The index of the key that has the most values in the sample.
-    sharding_key: usize,
-    /// The number of groups in the sample, at most 4,096.
-    pub sample_groups: usize,
+pub(super) struct KeyLayout {
+    keys: Vec<Key>,
+    pub shape: KeyShape,
 }
 
-impl GroupKeys {
-    /// Samples `keys`, which are expressions over the table. Returns `None` if there is no key or no sample in this
-    /// node's memory, or if a key is neither a cheap [`ordered`] expression nor a column with a dictionary.
-    pub fn sample(leaf: &OverlayScanExec, keys: &[Arc<dyn PhysicalExpr>]) -> Option<GroupKeys> {
-        let table = leaf.table_schema();
-        let output = &leaf.spec().schema;
-        let mut types = Vec::new();
-        let mut projected = Vec::new();
-        for key in keys {
-            let data_type = key.data_type(table).ok()?;
-            let is_number = ordered::always_has_keys(&data_type) && is_cheap_row_expression(key, table);
-            (is_number || key.is::<Column>() && data_type == dictionary_type()).then_some(())?;
-            types.push(GroupMerger::key_type(&data_type));
-            projected.push(project_expr(&reassign_expr_columns(Arc::clone(key), output).ok()?, output).ok()?);
+#[derive(Debug)]
+struct Key {
+    /// The key, over only `columns` of the input.
+    expr: Arc<dyn PhysicalExpr>,
+    columns: Vec<usize>,
+    kind: KeyKind,
+    value: BitField,
+}
+
+#[derive(Debug, Clone, Copy)]
+enum KeyKind {
+    Number { is_null: BitField },
+    Dictionary,
+    String { index: usize },
+}
+
+/// Adjacent bits of one word.
+#[derive(Debug, Clone, Copy)]
+struct BitField {
+    word: usize,
+    shift: u32,
+    bits: u32,
+}
+
+impl BitField {
+    /// Takes `bits` bits, from 1 to 64, of the first word that has them. `used_bits` grows if none does.
+    fn allocate(used_bits: &mut Vec<u32>, bits: u32) -> BitField {
+        let word = used_bits.iter().position(|used| used + bits <= u64::BITS).unwrap_or(used_bits.len());
+        if word == used_bits.len() {
+            used_bits.push(0);
         }
-        let schema = schema_of(types.into_iter());
-        let keys = GroupKeys { keys: projected, schema, sharding_key: 0, sample_groups: 0 };
-        let partition = leaf.local_partition()?;
-        let zone = &partition.zones.first()?.rows;
-        let rows = zone.slice(0, zone.len().min(SAMPLE_ROWS_MAX)).widened(table);
-        let rows = rows.select(leaf.projection(), None).ok()?;
-        let mut numbering = keys.new_numbering();
-        numbering.group_ids(&keys.evaluate(&rows).ok()?, rows.num_rows()).ok()?;
-        Some(GroupKeys { sharding_key: numbering.key_with_most_values()?, sample_groups: numbering.len(), ..keys })
+        let shift = used_bits[word];
+        used_bits[word] += bits;
+        BitField { word, shift, bits }
     }
 
-    pub(super) fn new_numbering(&self) -> GroupMerger {
-        GroupMerger::new(&self.schema, self.keys.len(), &[])
+    /// Stores the low bits of each value. The field must be 0.
+    fn write(self, words: &mut [Vec<i64>], values: impl Iterator<Item = i64>) {
+        let mask = (u64::MAX >> (u64::BITS - self.bits)) as i64;
+        for (word, value) in words[self.word].iter_mut().zip(values) {
+            *word |= (value & mask) << self.shift;
+        }
     }
 
-    /// Returns the keys of the leaf's `rows`, as a [`GroupMerger`] takes them.
-    pub(super) fn evaluate(&self, rows: &RecordBatch) -> Result<Vec<ArrayRef>> {
+    /// Returns the field of a group as a signed number.
+    fn read(self, table: &GroupTable, group: u32) -> i64 {
+        table.words(group)[self.word] << (u64::BITS - self.bits - self.shift) >> (u64::BITS - self.bits)
+    }
+}
+
+/// Returns the bits of a signed integer that has room for every ordered key of the type.
+fn number_bits(data_type: &DataType) -> u32 {
+    match data_type {
+        DataType::Boolean | DataType::Int8 => 8,
+        DataType::UInt8 | DataType::Int16 => 16,
+        DataType::UInt16 | DataType::Int32 | DataType::Date32 | DataType::Time32(_) => 32,
+        _ => 64,
+    }
+}
+
+/// Returns whether a key may be evaluated on a sample while planning. It may choose among stored strings, but not build any.
+fn is_cheap_key(key: &Arc<dyn PhysicalExpr>, input: &Schema) -> bool {
+    if let Some(case) = key.downcast_ref::<CaseExpr>() {
+        return has_few_nodes(key) && case.children().into_iter().all(|part| is_cheap_key(part, input));
+    }
+    let uncast = key.downcast_ref::<CastExpr>().map_or(key, CastExpr::expr);
+    uncast.is::<Column>() || is_short_literal(uncast) || is_cheap_row_expression(key, input)
+}
+
+fn is_short_literal(expr: &Arc<dyn PhysicalExpr>) -> bool {
+    expr.downcast_ref::<Literal>().is_some_and(|literal| literal.value().size() <= STRING_BYTES_MAX)
+}
+
+impl KeyLayout {
+    /// Lays out `exprs`, whose columns are found in `input` by name. Returns `None` if there is no key, or if one is
+    /// expensive, or neither a string nor [`ordered`].
+    pub fn new(exprs: &[Arc<dyn PhysicalExpr>], input: &SchemaRef) -> Option<KeyLayout> {
+        let mut used_bits = Vec::new();
+        let mut string_count = 0;
         let mut keys = Vec::new();
-        for (key, columns) in &self.keys {
-            keys.push(GroupMerger::encode_key(&evaluate(key, &rows.project(columns)?)?)?);
+        for expr in exprs {
+            let expr = reassign_expr_columns(Arc::clone(expr), input).ok()?;
+            let (kind, bits) = match expr.data_type(input).ok()? {
+                _ if !is_cheap_key(&expr, input) => return None,
+                number if ordered::always_has_keys(&number) => {
+                    (KeyKind::Number { is_null: BitField::allocate(&mut used_bits, 1) }, number_bits(&number))
+                }
+                string if string == dictionary_type() && expr.is::<Column>() => (KeyKind::Dictionary, u32::BITS),
+                string if string == dictionary_type() || string.is_string() => {
+                    string_count += 1;
+                    (KeyKind::String { index: string_count - 1 }, u32::BITS)
+                }
+                _ => return None,
+            };
+            let (expr, columns) = project_expr(&expr, input).ok()?;
+            keys.push(Key { expr, columns, kind, value: BitField::allocate(&mut used_bits, bits) });
         }
-        Ok(keys)
+        (!keys.is_empty()).then(|| KeyLayout { keys, shape: KeyShape { word_count: used_bits.len(), string_count } })
+    }
+
+    pub fn key_count(&self) -> usize {
+        self.keys.len()
+    }
+}
+
+/// Packs and unpacks the keys of one execution.
+pub(super) struct KeyCodec {
+    pub layout: Arc<KeyLayout>,
+    /// The strings of each key, if it has a dictionary, and their memory.
+    dictionaries: Vec<Mutex<(DistinctKeys, MemoryReservation)>>,
+    hasher: RandomState,
+}
+
+impl KeyCodec {
+    pub fn new(layout: Arc<KeyLayout>, memory: &MemoryReservation, seed: u64) -> KeyCodec {
+        let empty = |_| Mutex::new((DistinctKeys::new(&dictionary_type()), memory.new_empty()));
+        KeyCodec { dictionaries: layout.keys.iter().map(empty).collect(), layout, hasher: RandomState::with_seed(seed) }
+    }
+
+    /// Returns the keys of `rows`: an `Int64` column for each word, and then a `Utf8` column for each string.
+    pub fn pack(&self, rows: &RecordBatch) -> Result<Vec<ArrayRef>> {
+        let mut words = vec![vec![0; rows.num_rows()]; self.layout.shape.word_count];
+        let mut strings = Vec::new();
+        for (key, dictionary) in self.layout.keys.iter().zip(&self.dictionaries) {
+            let values = evaluate(&key.expr, &rows.project(&key.columns)?)?;
+            match key.kind {
+                KeyKind::Number { is_null } => {
+                    let numbers = encode_as_integers(&values)?;
+                    if numbers.null_count() == 0 {
+                        key.value.write(&mut words, numbers.values().iter().copied());
+                    } else {
+                        key.value.write(&mut words, numbers.iter().map(Option::unwrap_or_default));
+                        is_null.write(&mut words, numbers.iter().map(|number| number.is_none().into()));
+                    }
+                }
+                KeyKind::Dictionary => {
+                    let (known, memory) = &mut *dictionary.lock();
+                    key.value.write(&mut words, known.ids(&values)?.into_iter().map(i64::from));
+                    memory.try_resize(known.memory_bytes(0))?;
+                }
+                KeyKind::String { .. } => {
+                    let values = cast(&values, &DataType::Utf8)?;
+                    let hash = |string: &str| (self.hasher.hash_one(string) | 1) as i64;
+                    key.value.write(&mut words, values.as_string::<i32>().iter().map(|string| string.map_or(0, hash)));
+                    strings.push(values);
+                }
+            }
+        }
+        Ok(words.into_iter().map(|words| Arc::new(Int64Array::from(words)) as ArrayRef).chain(strings).collect())
+    }
+
+    /// Returns the ordered keys of the key at `position` in some groups, if it is a number.
+    pub fn numbers(&self, position: usize, table: &GroupTable, groups: &[u32]) -> Option<Int64Array> {
+        let key = &self.layout.keys[position];
+        let KeyKind::Number { is_null } = key.kind else { return None };
+        let has_value = BooleanBuffer::collect_bool(groups.len(), |row| is_null.read(table, groups[row]) == 0);
+        let nulls = Some(NullBuffer::new(has_value)).filter(|nulls| nulls.null_count() > 0);
+        Some(Int64Array::new(groups.iter().map(|group| key.value.read(table, *group)).collect(), nulls))
+    }
+
+    /// Returns the keys of some groups, in the types of the leading columns of `schema`. All rows must have been packed.
+    pub fn unpack(&self, table: &GroupTable, groups: &[u32], schema: &Schema) -> Result<Vec<ArrayRef>> {
+        let mut columns = Vec::new();
+        for (position, (key, field)) in self.layout.keys.iter().zip(schema.fields()).enumerate() {
+            let value = |group: &u32| key.value.read(table, *group);
+            columns.push(if let Some(numbers) = self.numbers(position, table, groups) {
+                ordered::from_keys(&numbers, field.data_type())?
+            } else if let KeyKind::String { index } = key.kind {
+                let strings = groups.iter().map(|group| (value(group) != 0).then(|| table.string(*group, index)));
+                exact_cast(&strings.collect::<StringArray>(), field.data_type())?
+            } else {
+                let ids: Vec<u32> = groups.iter().map(|group| value(group) as u32).collect();
+                self.dictionaries[position].lock().0.values(&ids, field.data_type())?
+            });
+        }
+        Ok(columns)
     }
 }
 
@@ -97,60 +234,4 @@ fn evaluate_by_period(expr: &Arc<dyn PhysicalExpr>, rows: &RecordBatch) -> Optio
     let starts = RecordBatch::try_new(times.schema(), vec![starts]).ok()?;
     let values = expr.evaluate(&starts).ok()?.into_array(starts.num_rows()).ok()?;
     take(&values, &UInt16Array::from(periods), None).ok()
-}
-
-/// Divides rows among shards by the hash of one key. NULL belongs to the first shard.
-pub(super) struct Router {
-    key: usize,
-    shard_count: usize,
-    /// The most recent dictionary, and the shard of each of its strings, or `NO_SHARD`.
-    last_dictionary: Option<(ArrayRef, Vec<u32>)>,
-}
-
-impl Router {
-    pub fn new(keys: &GroupKeys, shard_count: usize) -> Router {
-        Router { key: keys.sharding_key, shard_count, last_dictionary: None }
-    }
-
-    /// Returns the rows of each shard, given the result of [`GroupKeys::evaluate`].
-    pub fn divide(&mut self, keys: &[ArrayRef]) -> Vec<UInt32Array> {
-        let key = &keys[self.key];
-        let count = self.shard_count;
-        let mut shards: Vec<u32> = match key.as_dictionary_opt::<Int32Type>() {
-            Some(strings) => self.shards_of_strings(strings),
-            None => key.as_primitive::<Int64Type>().values().iter().map(|key| shard_of(*key as u64, count)).collect(),
-        };
-        if let Some(nulls) = key.logical_nulls() {
-            (!nulls.inner()).set_indices().for_each(|row| shards[row] = 0);
-        }
-        let mut rows = Vec::new();
-        rows.resize_with(count, || Vec::<u32>::with_capacity(2 * shards.len() / count));
-        for (row, shard) in shards.iter().enumerate() {
-            rows[*shard as usize].push(row as u32);
-        }
-        rows.into_iter().map(UInt32Array::from).collect()
-    }
-
-    fn shards_of_strings(&mut self, strings: &DictionaryArray<Int32Type>) -> Vec<u32> {
-        let count = self.shard_count;
-        let dictionary = strings.values();
-        self.last_dictionary.take_if(|(last, _)| !Arc::ptr_eq(last, dictionary));
-        let (_, known) =
-            self.last_dictionary.get_or_insert_with(|| (Arc::clone(dictionary), vec![NO_SHARD; dictionary.len()]));
-        let entries = dictionary.as_string::<i32>();
-        let shards = strings.keys().values().iter().map(|key| {
-            // The key of a null is arbitrary.
-            let Some(shard) = known.get_mut(*key as usize) else { return 0 };
-            if *shard == NO_SHARD {
-                *shard = shard_of(RandomState::with_seed(0).hash_one(entries.value(*key as usize)), count);
-            }
-            *shard
-        });
-        shards.collect()
-    }
-}
-
-/// Maps a number to one of `count` shards by Fibonacci hashing.
-fn shard_of(number: u64, count: usize) -> u32 {
-    (((number.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32) * count as u64) >> 32) as u32
 }

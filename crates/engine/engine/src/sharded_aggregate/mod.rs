@@ -1,25 +1,35 @@
 //! Computes groupings of a table that form many groups, by keys that it is not sorted by.
 //!
-//! Partial aggregation would hardly reduce such rows, and look up each of them twice. Here one key divides the groups
-//! into *shards*, one for each thread. A thread passes every row that it reads to the shard of its group. Each group
-//! thus exists once, and no states are merged.
+//! Partial aggregation would hardly reduce such rows, and look up each of them twice. Here the hash of the keys divides
+//! the groups into *shards*, one for each thread. A thread passes every row that it reads to the shard of its group. Each
+//! group thus exists once, and no states are merged.
 //!
-//! - `keys` evaluates the keys, and chooses the shard of each row.
-//! - `shard` has the groups of one shard, and `integer_sums` one of its accumulators.
+//! - `keys` packs the keys of a row into words, and `table` numbers them.
+//! - `groups` aggregates the rows of as many groups as fit in a table, and sets the others aside.
+//! - `partition` holds those, on disk if necessary.
+//! - `accumulator` computes one aggregate, and `integer_sums` is one of its forms.
+//! - `top` selects the groups that a sort with a limit needs.
+//! - `shard` queues the rows of one shard, and returns its groups.
 
+mod accumulator;
+mod groups;
 mod integer_sums;
 mod keys;
+mod partition;
 mod shard;
+mod table;
+mod top;
 
 use std::collections::BTreeSet;
 use std::fmt;
+use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 
-use arrow::datatypes::SchemaRef;
+use arrow::datatypes::{DataType, SchemaRef};
 use datafusion::common::stats::Precision;
 use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::common::{DataFusionError, Result, Statistics};
-use datafusion::execution::memory_pool::MemoryConsumer;
+use datafusion::execution::memory_pool::{MemoryConsumer, MemoryPool, MemoryReservation, UnboundedMemoryPool};
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
 use datafusion::physical_expr::utils::{collect_columns, reassign_expr_columns};
 use datafusion::physical_expr::{EquivalenceProperties, PhysicalExpr};
@@ -29,40 +39,101 @@ use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, Partitioning, PlanProperties};
 use futures::future::{BoxFuture, Shared};
 use futures::{FutureExt, TryFutureExt, TryStreamExt, stream};
+use overlay_columnar::plain_strings::with_plain_strings;
 use parking_lot::Mutex;
 
+use crate::batches::{new_batch, schema_of};
+use crate::execution::leaf::OverlayScanExec;
 use crate::execution::unary_operator::unary_operator;
 use crate::series::AggregateCall;
-pub use keys::GroupKeys;
-use keys::Router;
-use shard::{KeyedRows, Shard};
+use groups::KeyedRows;
+use keys::{KeyCodec, KeyLayout};
+use shard::Shard;
+use table::GroupTable;
+pub use top::TopGroups;
+
+/// The most rows of a sample.
+const SAMPLE_ROWS_MAX: usize = 4096;
+
+/// The lowest of the 16 bits of a hash that choose the shard.
+const SHARD_SHIFT: u32 = 24;
+
+/// The keys of a grouping of a leaf, and the groups that they form in a sample of adjacent rows, matching or not.
+#[derive(Debug)]
+pub struct GroupKeys {
+    layout: Arc<KeyLayout>,
+    /// The number of groups in the sample, at most 4,096.
+    pub sample_groups: usize,
+}
+
+impl GroupKeys {
+    /// Samples `keys`, which are expressions over the table. Returns `None` if there is no key or no sample in this
+    /// node's memory, or if a key is neither a cheap expression nor a choice among strings.
+    pub fn sample(leaf: &OverlayScanExec, keys: &[Arc<dyn PhysicalExpr>]) -> Option<GroupKeys> {
+        let layout = Arc::new(KeyLayout::new(keys, &leaf.spec().schema)?);
+        let partition = leaf.local_partition()?;
+        let zone = &partition.zones.first()?.rows;
+        let rows = zone.slice(0, zone.len().min(SAMPLE_ROWS_MAX)).widened(leaf.table_schema());
+        let rows = rows.select(leaf.projection(), None).ok()?;
+        let pool: Arc<dyn MemoryPool> = Arc::new(UnboundedMemoryPool::default());
+        let seed = random_seed();
+        let packed =
+            KeyCodec::new(Arc::clone(&layout), &MemoryConsumer::new("").register(&pool), seed).pack(&rows).ok()?;
+        let mut table = GroupTable::new(layout.shape, seed);
+        table.look_up(&packed, &layout.shape.hashes(&packed, seed), &Vec::from_iter(0..rows.num_rows() as u32));
+        Some(GroupKeys { layout, sample_groups: table.len() })
+    }
+}
+
+/// Returns a seed for hashes, which keeps clients from choosing keys that collide.
+fn random_seed() -> u64 {
+    RandomState::new().hash_one(0_u8)
+}
 
 /// Groups the rows of all input partitions, and returns each shard as one partition.
-#[derive(Debug)]
 pub struct ShardedAggregateExec {
     input: Arc<dyn ExecutionPlan>,
     grouping: Arc<Grouping>,
+    top: Option<TopGroups>,
     properties: Arc<PlanProperties>,
     /// The current execution and the number of partitions that have not yet started, while there are any.
-    pending: Mutex<Option<(Execution, usize)>>,
+    pending: Mutex<Option<(Started, usize)>>,
 }
 
 #[derive(Debug)]
 struct Grouping {
-    keys: GroupKeys,
-    /// The input columns that the calls read.
+    layout: Arc<KeyLayout>,
+    /// The input columns that the calls read, and their schema.
     operand_columns: Vec<usize>,
+    operands: SchemaRef,
     /// The calls, over only those columns.
-    calls: Arc<[AggregateCall]>,
+    calls: Vec<AggregateCall>,
+    /// The packed keys, followed by the operands.
+    keyed_schema: SchemaRef,
+    /// The same without dictionaries, for rows that are set aside.
+    stored_schema: SchemaRef,
     /// The keys, followed by the aggregates.
     schema: SchemaRef,
+}
+
+/// What the shards of one execution share.
+struct Execution {
+    grouping: Arc<Grouping>,
+    top: Option<TopGroups>,
+    keys: KeyCodec,
+    context: Arc<TaskContext>,
+    /// An empty reservation, from which the others are made.
+    memory: MemoryReservation,
+    /// The seed of the hashes that choose the shard, and the slot in its first table.
+    seed: u64,
 }
 
 /// Passes one input partition to the shards. Any output can advance it, so none depends on another being polled.
 type Reader = Shared<BoxFuture<'static, Result<(), Arc<DataFusionError>>>>;
 
-#[derive(Debug, Clone)]
-struct Execution {
+#[derive(Clone)]
+struct Started {
+    execution: Arc<Execution>,
     shards: Arc<[Shard]>,
     readers: Vec<Reader>,
 }
@@ -84,53 +155,67 @@ impl ShardedAggregateExec {
             columns.insert(rows.index_of(column.name())?);
         }
         let operand_columns = Vec::from_iter(columns);
-        let operand_schema = rows.project(&operand_columns)?;
+        let operands = Arc::new(rows.project(&operand_columns)?);
         for operand in calls.iter_mut().flat_map(|call| call.operands.iter_mut().chain(&mut call.filter)) {
-            *operand = reassign_expr_columns(Arc::clone(operand), &operand_schema)?;
+            *operand = reassign_expr_columns(Arc::clone(operand), &operands)?;
         }
-        Ok(ShardedAggregateExec::above(leaf, Arc::new(Grouping { keys, operand_columns, calls: calls.into(), schema })))
+        let layout = keys.layout;
+        let mut types = vec![DataType::Int64; layout.shape.word_count];
+        types.resize(layout.shape.column_count(), DataType::Utf8);
+        types.extend(operands.fields().iter().map(|field| field.data_type().clone()));
+        let keyed_schema = schema_of(types.into_iter());
+        let stored_schema = Arc::new(with_plain_strings(&keyed_schema));
+        let grouping = Grouping { layout, operand_columns, operands, calls, keyed_schema, stored_schema, schema };
+        Ok(ShardedAggregateExec::above(leaf, Arc::new(grouping), None))
     }
 
-    fn above(input: Arc<dyn ExecutionPlan>, grouping: Arc<Grouping>) -> ShardedAggregateExec {
+    /// Returns a copy that may omit the groups that `top` does not need.
+    pub fn with_top(&self, top: TopGroups) -> ShardedAggregateExec {
+        ShardedAggregateExec::above(Arc::clone(&self.input), Arc::clone(&self.grouping), Some(top))
+    }
+
+    fn above(input: Arc<dyn ExecutionPlan>, grouping: Arc<Grouping>, top: Option<TopGroups>) -> ShardedAggregateExec {
         let equivalences = EquivalenceProperties::new(Arc::clone(&grouping.schema));
         let partitioning = Partitioning::UnknownPartitioning(input.properties().partitioning.partition_count());
         let properties = PlanProperties::new(equivalences, partitioning, EmissionType::Final, Boundedness::Bounded);
-        ShardedAggregateExec { input, grouping, properties: Arc::new(properties), pending: Mutex::default() }
+        ShardedAggregateExec { input, grouping, top, properties: Arc::new(properties), pending: Mutex::default() }
     }
 
-    fn start(&self, context: &Arc<TaskContext>) -> Result<Execution> {
+    fn start(&self, context: Arc<TaskContext>) -> Result<Started> {
         let memory = MemoryConsumer::new(self.name()).register(context.memory_pool());
-        let operands = self.input.schema().project(&self.grouping.operand_columns)?;
-        let mut shards = Vec::new();
-        for _ in 0..self.properties.partitioning.partition_count() {
-            let numbering = self.grouping.keys.new_numbering();
-            shards.push(Shard::new(numbering, &self.grouping.calls, &operands, memory.new_empty())?);
-        }
-        let shards: Arc<[Shard]> = shards.into();
+        let seed = random_seed();
+        let keys = KeyCodec::new(Arc::clone(&self.grouping.layout), &memory, seed);
+        let grouping = Arc::clone(&self.grouping);
+        let execution = Arc::new(Execution { grouping, top: self.top.clone(), keys, context, memory, seed });
+        let count = self.properties.partitioning.partition_count();
+        let shards: Arc<[Shard]> = (0..count).map(|_| Shard::new(&execution)).collect::<Result<_>>()?;
         let mut readers = Vec::new();
-        for partition in 0..shards.len() {
-            let input = self.input.execute(partition, Arc::clone(context))?;
-            let reader = read(input, Arc::clone(&self.grouping), Arc::clone(&shards), partition);
+        for partition in 0..count {
+            let input = self.input.execute(partition, Arc::clone(&execution.context))?;
+            let reader = read(input, Arc::clone(&execution), Arc::clone(&shards), partition);
             readers.push(reader.map_err(Arc::new).boxed().shared());
         }
-        Ok(Execution { shards, readers })
+        Ok(Started { execution, shards, readers })
     }
 }
 
 /// Passes `input` to the shards. It aggregates the shard `own`, whose groups thus stay in the cache of one core.
 async fn read(
     mut input: SendableRecordBatchStream,
-    grouping: Arc<Grouping>,
+    execution: Arc<Execution>,
     shards: Arc<[Shard]>,
     own: usize,
 ) -> Result<()> {
-    let mut router = Router::new(&grouping.keys, shards.len());
-    while let Some(batch) = input.try_next().await? {
-        let keys = grouping.keys.evaluate(&batch)?;
-        let rows = KeyedRows { keys, operands: batch.project(&grouping.operand_columns)? };
-        for (shard, indices) in router.divide(&rows.keys).into_iter().enumerate() {
-            if !indices.is_empty() {
-                shards[shard].enqueue(rows.select(&indices)?, shard == own)?;
+    let grouping = &execution.grouping;
+    while let Some(rows) = input.try_next().await? {
+        let mut columns = execution.keys.pack(&rows)?;
+        let hashes = Arc::new(grouping.layout.shape.hashes(&columns, execution.seed));
+        columns.extend(grouping.operand_columns.iter().map(|column| Arc::clone(rows.column(*column))));
+        let batch = new_batch(&grouping.keyed_schema, columns, rows.num_rows())?;
+        for (shard, rows) in divide(&hashes, shards.len()).into_iter().enumerate() {
+            if !rows.is_empty() {
+                let rows = KeyedRows { batch: batch.clone(), hashes: Arc::clone(&hashes), rows };
+                shards[shard].enqueue(rows, shard == own)?;
             }
         }
     }
@@ -138,35 +223,50 @@ async fn read(
     shards.iter().try_for_each(Shard::aggregate_queued)
 }
 
+/// Returns the rows of each of `count` shards.
+fn divide(hashes: &[u64], count: usize) -> Vec<Vec<u32>> {
+    let mut rows = Vec::new();
+    rows.resize_with(count, || Vec::with_capacity(2 * hashes.len() / count));
+    for (row, hash) in hashes.iter().enumerate() {
+        rows[(usize::from((hash >> SHARD_SHIFT) as u16) * count) >> u16::BITS].push(row as u32);
+    }
+    rows
+}
+
+impl fmt::Debug for ShardedAggregateExec {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ShardedAggregateExec").field("input", &self.input).finish_non_exhaustive()
+    }
+}
+
 impl DisplayAs for ShardedAggregateExec {
     fn fmt_as(&self, _: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let names: Vec<&str> = self.grouping.schema.fields().iter().map(|field| field.name().as_str()).collect();
         let (keys, aggregates) = names.split_at(names.len() - self.grouping.calls.len());
-        write!(f, "ShardedAggregateExec: gby=[{}], aggr=[{}]", keys.join(", "), aggregates.join(", "))
+        write!(f, "ShardedAggregateExec: gby=[{}], aggr=[{}]", keys.join(", "), aggregates.join(", "))?;
+        self.top.as_ref().map_or(Ok(()), |top| write!(f, ", top={}", top.count))
     }
 }
 
 impl ExecutionPlan for ShardedAggregateExec {
-    unary_operator!("ShardedAggregateExec", |this, input| ShardedAggregateExec::above(
-        input,
-        Arc::clone(&this.grouping)
-    ));
+    unary_operator!("ShardedAggregateExec", |this, input| {
+        ShardedAggregateExec::above(input, Arc::clone(&this.grouping), this.top.clone())
+    });
 
     fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
         let mut pending = self.pending.lock();
-        let (execution, partitions) = match pending.take() {
+        let (started, partitions) = match pending.take() {
             Some(started) => started,
-            None => (self.start(&context)?, self.properties.partitioning.partition_count()),
+            None => (self.start(context)?, self.properties.partitioning.partition_count()),
         };
-        *pending = (partitions > 1).then(|| (execution.clone(), partitions - 1));
-        let Execution { shards, mut readers } = execution;
+        *pending = (partitions > 1).then(|| (started.clone(), partitions - 1));
+        let Started { execution, shards, mut readers } = started;
         readers.rotate_left(partition);
-        let schema = self.schema();
         let output = async move {
             for reader in readers {
                 reader.await.map_err(DataFusionError::Shared)?;
             }
-            shards[partition].finish(schema).map(stream::iter)
+            shards[partition].finish(execution).map(stream::iter)
         };
         Ok(Box::pin(RecordBatchStreamAdapter::new(self.schema(), stream::once(output).try_flatten())))
     }

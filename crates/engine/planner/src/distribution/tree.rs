@@ -37,6 +37,7 @@ impl ExchangeStrategy for TreeExchange {
             ],
             "by_series" => vec![
                 rule,
+                Rule::new("many_values", |plan, _| many_groups::group_counted_values(plan)),
                 Rule::new("value_sets", value_sets::optimize),
             ],
             "SanityCheckPlan" => vec![

@@ -20,7 +20,6 @@ use datafusion::physical_expr::expressions::{BinaryExpr, CaseExpr, CastExpr, Col
 use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr, conjunction, conjunction_opt};
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::aggregates::AggregateExec;
-use datafusion::physical_plan::execution_plan::replace_children_if_necessary;
 use overlay_columnar::ordered;
 use overlay_engine::aggregation::merge::{ExtraKeyAggregate, FinalAggregate, ResultColumn};
 use overlay_engine::aggregation::{
@@ -38,7 +37,7 @@ use overlay_sql::walk::Walk;
 
 use crate::operators::aggregate_merge::AggregateMergeExec;
 use crate::operators::row_count::RowCountExec;
-use crate::pushdown::many_groups::{SCATTERED_GROUPS_MIN, SHARDED_GROUPS_MIN, sample_groups_of_fields};
+use crate::pushdown::many_groups::{Spread, sample_groups_of_fields, with_rows};
 use crate::pushdown::scan_source::{ScanSource, without_string_cast};
 
 /// The maximum expected size of a leaf's states, equal to one message. It applies only if there are nearly as many
@@ -80,28 +79,17 @@ fn plan_by_sample(plan: &Arc<dyn ExecutionPlan>) -> Result<Option<Arc<dyn Execut
     let Some(outer) = first_stage(plan) else { return Ok(None) };
     let counted = counted_grouping(plan);
     let sample = sample_groups_of_fields(counted.unwrap_or(outer), outer.group_expr().expr().len());
-    if let Some((leaf, SCATTERED_GROUPS_MIN..)) = sample {
+    if let Some((leaf, Spread::Scattered)) = sample {
         leaf.set_no_pushdown_reason("nearly all of the keys in a zone differ".to_owned());
     } else if counted.is_none() {
         return Ok(None);
     } else if let Some(values) = try_push_down(outer.input())? {
         return with_rows(plan, outer.input(), values).map(Some);
-    } else if sample.is_none_or(|(_, groups)| groups < SHARDED_GROUPS_MIN) {
+    } else if sample.is_none_or(|(_, spread)| spread == Spread::Few) {
         return Ok(None);
     }
     // Otherwise, counted tags would be grouped one series at a time.
     value_sets::optimize(Arc::clone(plan), &ConfigOptions::default()).map(Some)
-}
-
-/// Replaces the input `old` below the stages of an aggregate.
-fn with_rows(
-    stage: &Arc<dyn ExecutionPlan>,
-    old: &Arc<dyn ExecutionPlan>,
-    new: Arc<dyn ExecutionPlan>,
-) -> Result<Arc<dyn ExecutionPlan>> {
-    let input = stage.children()[0];
-    let input = if Arc::ptr_eq(input, old) { new } else { with_rows(input, old, new)? };
-    replace_children_if_necessary(Arc::clone(stage), vec![input])
 }
 
 /// Returns the leaf if `plan` counts the distinct values of a column that has very many. Its states would be as large

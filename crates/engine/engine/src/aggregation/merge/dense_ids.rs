@@ -15,7 +15,7 @@ pub const DENSE_RANGE_MAX: u64 = 1 << 23;
 const SLOTS_PER_LOOKUP_MAX: u64 = 8;
 
 #[derive(Debug, Default)]
-pub(super) struct DenseIds {
+pub(crate) struct DenseIds {
     /// The integer of the first slot.
     first: i64,
     /// The id of each integer, or `NO_ID` if it has not been looked up since the array was allocated.

@@ -106,7 +106,7 @@ pub struct GroupMerger {
 
 /// The distinct values of one key column, each with an id.
 #[derive(Debug)]
-enum DistinctKeys {
+pub(crate) enum DistinctKeys {
     Strings {
         ids: HashMap<Arc<str>, u32>,
         strings: Vec<Option<Arc<str>>>,
@@ -173,7 +173,7 @@ fn nulls_of(ids: &[u32], null: Option<u32>) -> Option<NullBuffer> {
 }
 
 impl DistinctKeys {
-    fn new(data_type: &DataType) -> DistinctKeys {
+    pub fn new(data_type: &DataType) -> DistinctKeys {
         match data_type {
             DataType::Dictionary(..) => DistinctKeys::Strings {
                 ids: HashMap::default(),
@@ -187,7 +187,7 @@ impl DistinctKeys {
         }
     }
 
-    fn ids(&mut self, column: &ArrayRef) -> Result<Vec<u32>, ArrowError> {
+    pub fn ids(&mut self, column: &ArrayRef) -> Result<Vec<u32>, ArrowError> {
         match self {
             DistinctKeys::Numbers { ids, numbers, dense_ids } => {
                 let column = column.as_primitive::<Int64Type>();
@@ -276,7 +276,7 @@ impl DistinctKeys {
     }
 
     /// Returns the values with these ids as an array of `data_type`.
-    fn values(&self, ids: &[u32], data_type: &DataType) -> Result<ArrayRef, ArrowError> {
+    pub fn values(&self, ids: &[u32], data_type: &DataType) -> Result<ArrayRef, ArrowError> {
         match self {
             DistinctKeys::Strings { strings, null, array, .. } => {
                 let entries = array.get_or_init(|| {
@@ -299,7 +299,7 @@ impl DistinctKeys {
         }
     }
 
-    fn memory_bytes(&self, additional: usize) -> usize {
+    pub fn memory_bytes(&self, additional: usize) -> usize {
         match self {
             // The vector and the hash table each add a two-word pointer per string. This runs after every zone, so it
             // must not iterate over the strings.
@@ -597,11 +597,6 @@ impl GroupMerger {
     /// Returns the number of groups.
     pub fn len(&self) -> usize {
         self.group_count
-    }
-
-    /// Returns the index of the key that has the most distinct values, unless there is no key.
-    pub fn key_with_most_values(&self) -> Option<usize> {
-        (0..self.keys.len()).max_by_key(|index| self.keys[*index].len())
     }
 
     /// Returns whether there are no groups.

@@ -1,0 +1,386 @@
+//! A hash table that numbers packed keys, and stays small enough for the CPU's caches.
+//!
+//! A mispredicted branch discards the loads after it, so their cache misses cannot overlap. A lookup therefore runs in
+//! passes over many rows. Those without branches decide nearly all rows, and a last one handles new keys and collisions.
+
+use std::hint::{black_box, select_unpredictable};
+use std::ops::Range;
+
+use arrow::array::{Array, ArrayRef, AsArray, StringArray};
+use arrow::datatypes::Int64Type;
+
+/// The most groups of a table. Its tags and slots then take 384 KiB.
+pub(super) const GROUPS_MAX: usize = 1 << u16::BITS;
+
+/// The number of slots in a bucket, whose tags fill a word.
+const BUCKET_SLOTS: usize = 8;
+
+/// A word with 1 in each byte.
+const ONES: u64 = 0x0101_0101_0101_0101;
+
+/// The number of rows of a pass. Their cache lines stay in the first level.
+const PASS_ROWS: usize = 256;
+
+/// Stands for a key that is not in the table.
+const NO_GROUP: u32 = u32::MAX;
+
+/// The size of the packed keys of a row; see [`super::keys`].
+#[derive(Debug, Clone, Copy)]
+pub(super) struct KeyShape {
+    pub word_count: usize,
+    pub string_count: usize,
+}
+
+impl KeyShape {
+    pub fn column_count(self) -> usize {
+        self.word_count + self.string_count
+    }
+
+    /// Returns the hash of each row whose packed keys are the leading `columns`.
+    pub fn hashes(self, columns: &[ArrayRef], seed: u64) -> Vec<u64> {
+        let mut hashes = vec![seed; columns[0].len()];
+        for words in &columns[..self.word_count] {
+            for (hash, word) in hashes.iter_mut().zip(words.as_primitive::<Int64Type>().values()) {
+                *hash = mix(*hash, *word);
+            }
+        }
+        hashes.iter_mut().for_each(|hash| *hash = mix(*hash, 0));
+        hashes
+    }
+}
+
+/// Adds a word to a hash by a folded multiplication, as in wyhash. The factor is 2^64 divided by the golden ratio.
+#[inline]
+fn mix(hash: u64, word: i64) -> u64 {
+    let product = u128::from(hash ^ word as u64) * 0x9e37_79b9_7f4a_7c15;
+    (product >> 64) as u64 ^ product as u64
+}
+
+/// The groups of some rows.
+pub(super) struct Lookup {
+    /// The rows that have a group, and the group of each.
+    pub rows: Vec<u32>,
+    pub groups: Vec<usize>,
+    /// The rows whose keys are new to a full table.
+    pub missing: Vec<u32>,
+}
+
+/// Numbers keys in the order of their first appearance. It is laid out like Abseil's Swiss table, and is at most half full.
+///
+/// Buckets are chosen by the top 14 bits of a hash, and tags are its low 7 bits. Those between are left to the caller.
+pub(super) struct GroupTable {
+    shape: KeyShape,
+    /// The seed of the hashes that the table is given.
+    pub seed: u64,
+    /// For each bucket, a byte for each slot: 0 if it is free, and otherwise its [`tag`]. The length is a power of two.
+    tags: Vec<u64>,
+    /// The group in each slot.
+    slots: Vec<u16>,
+    len: usize,
+    /// The number of groups from which no more are added.
+    len_max: usize,
+    /// The words of all groups, group by group.
+    words: Vec<i64>,
+    /// The strings of all groups likewise, and the offsets between them.
+    strings: String,
+    string_offsets: Vec<usize>,
+}
+
+/// The packed keys of a batch.
+struct Keys<'a, Words> {
+    words: Words,
+    strings: Vec<&'a StringArray>,
+    hashes: &'a [u64],
+}
+
+impl GroupTable {
+    pub fn new(shape: KeyShape, seed: u64) -> GroupTable {
+        GroupTable {
+            shape,
+            seed,
+            tags: Vec::new(),
+            slots: Vec::new(),
+            len: 0,
+            len_max: GROUPS_MAX,
+            words: Vec::new(),
+            strings: String::new(),
+            string_offsets: vec![0],
+        }
+    }
+
+    pub fn len(&self) -> usize {
+        self.len
+    }
+
+    pub fn is_full(&self) -> bool {
+        self.len == self.len_max
+    }
+
+    /// Makes the table full.
+    pub fn close(&mut self) {
+        self.len_max = self.len;
+    }
+
+    #[inline]
+    pub fn words(&self, group: u32) -> &[i64] {
+        &self.words[group as usize * self.shape.word_count..][..self.shape.word_count]
+    }
+
+    /// Returns one of the strings of a group.
+    pub fn string(&self, group: u32, index: usize) -> &str {
+        &self.strings[self.string_range(group, index)]
+    }
+
+    #[inline]
+    fn string_range(&self, group: u32, index: usize) -> Range<usize> {
+        let position = group as usize * self.shape.string_count + index;
+        self.string_offsets[position]..self.string_offsets[position + 1]
+    }
+
+    pub fn string_bytes(&self) -> usize {
+        self.strings.len()
+    }
+
+    pub fn memory_bytes(&self) -> usize {
+        3 * self.slots.len() + 8 * (self.words.capacity() + self.string_offsets.capacity()) + self.strings.capacity()
+    }
+
+    /// Makes room for `count` further groups.
+    pub fn reserve(&mut self, count: usize) {
+        let slot_count = (2 * self.len_max.min(self.len + count)).max(2 * BUCKET_SLOTS).next_power_of_two();
+        if slot_count <= self.slots.len() {
+            return;
+        }
+        self.tags = vec![0; slot_count / BUCKET_SLOTS];
+        self.slots = vec![0; slot_count];
+        self.words.reserve_exact((slot_count / 2 - self.len) * self.shape.word_count);
+        for group in 0..self.len as u32 {
+            self.place(mix(self.words(group).iter().fold(self.seed, |hash, word| mix(hash, *word)), 0), group);
+        }
+    }
+
+    #[inline]
+    fn home(&self, hash: u64) -> usize {
+        (hash >> (u64::BITS - self.tags.len().trailing_zeros())) as usize
+    }
+
+    /// Puts a group in the first free slot for its hash.
+    #[inline]
+    fn place(&mut self, hash: u64, group: u32) {
+        let mut bucket = self.home(hash);
+        while free_slots(self.tags[bucket]) == 0 {
+            bucket = (bucket + 1) & (self.tags.len() - 1);
+        }
+        let slot = first_slot(free_slots(self.tags[bucket]));
+        self.tags[bucket] |= tag(hash) << (8 * slot);
+        self.slots[bucket * BUCKET_SLOTS + slot] = group as u16;
+    }
+
+    /// Finds the groups of `rows`, and adds those that are new until the table is full. The packed keys are the leading
+    /// `columns`, and `hashes` are theirs.
+    pub fn look_up(&mut self, columns: &[ArrayRef], hashes: &[u64], rows: &[u32]) -> Lookup {
+        self.reserve(rows.len());
+        let (words, strings) = columns[..self.shape.column_count()].split_at(self.shape.word_count);
+        let words: Vec<&[i64]> = words.iter().map(|words| &words.as_primitive::<Int64Type>().values()[..]).collect();
+        let strings = strings.iter().map(AsArray::as_string).collect();
+        // With a constant number of words, the loops over them disappear.
+        let groups = match words[..] {
+            [first] => self.groups_of(&Keys { words: [first], strings, hashes }, rows),
+            [first, second] => self.groups_of(&Keys { words: [first, second], strings, hashes }, rows),
+            _ => self.groups_of(&Keys { words, strings, hashes }, rows),
+        };
+        if !self.is_full() {
+            let groups = groups.into_iter().map(|group| group as usize).collect();
+            return Lookup { rows: rows.to_vec(), groups, missing: Vec::new() };
+        }
+        let mut found = Lookup { rows: vec![0; rows.len()], groups: vec![0; rows.len()], missing: vec![0; rows.len()] };
+        let mut count = 0;
+        for (index, (row, group)) in rows.iter().zip(groups).enumerate() {
+            found.rows[count] = *row;
+            found.groups[count] = group as usize;
+            found.missing[index - count] = *row;
+            count += usize::from(group != NO_GROUP);
+        }
+        found.rows.truncate(count);
+        found.groups.truncate(count);
+        found.missing.truncate(rows.len() - count);
+        found
+    }
+
+    /// Returns the group of each row, or [`NO_GROUP`].
+    #[inline(never)]
+    fn groups_of<'a>(&mut self, keys: &Keys<'a, impl AsRef<[&'a [i64]]>>, rows: &[u32]) -> Vec<u32> {
+        let mut all_groups = vec![NO_GROUP; rows.len()];
+        // Positions in the pass.
+        let mut candidates = [0_u8; PASS_ROWS];
+        let mut undecided = [0_u8; PASS_ROWS];
+        let mut is_decided = [false; PASS_ROWS];
+        for (rows, groups) in rows.chunks(PASS_ROWS).zip(all_groups.chunks_mut(PASS_ROWS)) {
+            // Finds the first slot with the tag of each row.
+            let is_full = self.is_full();
+            let mut count = 0;
+            for (position, (row, slot)) in rows.iter().zip(&mut *groups).enumerate() {
+                let hash = keys.hashes[*row as usize];
+                let bucket = self.home(hash);
+                let matches = matching_slots(self.tags[bucket], hash);
+                *slot =
+                    select_unpredictable(matches == 0, NO_GROUP, (bucket * BUCKET_SLOTS + first_slot(matches)) as u32);
+                is_decided[position] = is_full & (matches == 0) & (free_slots(self.tags[bucket]) != 0);
+                candidates[count % PASS_ROWS] = position as u8;
+                count += usize::from(matches != 0);
+            }
+            let candidates = &candidates[..count];
+            for position in candidates.iter().map(|position| usize::from(*position)) {
+                groups[position] = self.slots[groups[position] as usize].into();
+            }
+            for position in candidates.iter().map(|position| usize::from(*position)) {
+                is_decided[position] = self.has_words(groups[position], keys, rows[position] as usize);
+            }
+            if !keys.strings.is_empty() {
+                self.prefetch_strings(candidates.iter().map(|position| groups[usize::from(*position)]));
+                for position in candidates.iter().map(|position| usize::from(*position)) {
+                    is_decided[position] &= self.has_strings(groups[position], keys, rows[position] as usize);
+                }
+            }
+
+            let mut count = 0;
+            for (position, is_decided) in is_decided[..rows.len()].iter().enumerate() {
+                undecided[count % PASS_ROWS] = position as u8;
+                count += usize::from(!is_decided);
+            }
+            for position in undecided[..count].iter().map(|position| usize::from(*position)) {
+                groups[position] = self.find_or_add(keys, rows[position] as usize);
+            }
+        }
+        all_groups
+    }
+
+    fn prefetch_strings(&self, groups: impl Iterator<Item = u32>) {
+        let first_byte = |group| self.strings.as_bytes().get(self.string_range(group, 0).start).copied();
+        black_box(groups.fold(0, |bits, group| bits ^ first_byte(group).unwrap_or(0)));
+    }
+
+    #[inline(always)]
+    fn find_or_add<'a>(&mut self, keys: &Keys<'a, impl AsRef<[&'a [i64]]>>, row: usize) -> u32 {
+        let hash = keys.hashes[row];
+        let mut bucket = self.home(hash);
+        loop {
+            let mut matches = matching_slots(self.tags[bucket], hash);
+            while matches != 0 {
+                let group = self.slots[bucket * BUCKET_SLOTS + first_slot(matches)].into();
+                if self.has_words(group, keys, row) && self.has_strings(group, keys, row) {
+                    return group;
+                }
+                matches &= matches - 1;
+            }
+            if free_slots(self.tags[bucket]) != 0 {
+                break;
+            }
+            bucket = (bucket + 1) & (self.tags.len() - 1);
+        }
+        if self.is_full() {
+            return NO_GROUP;
+        }
+        let group = self.len as u32;
+        self.len += 1;
+        self.place(hash, group);
+        for words in keys.words.as_ref() {
+            self.words.push(words[row]);
+        }
+        for strings in &keys.strings {
+            if !bytes_at(strings, row).is_empty() {
+                self.strings.push_str(strings.value(row));
+            }
+            self.string_offsets.push(self.strings.len());
+        }
+        group
+    }
+
+    #[inline(always)]
+    fn has_words<'a>(&self, group: u32, keys: &Keys<'a, impl AsRef<[&'a [i64]]>>, row: usize) -> bool {
+        let words = keys.words.as_ref();
+        let stored = &self.words[group as usize * words.len()..][..words.len()];
+        stored.iter().zip(words).fold(0, |bits, (stored, words)| bits | (stored ^ words[row])) == 0
+    }
+
+    #[inline(always)]
+    fn has_strings<Words>(&self, group: u32, keys: &Keys<'_, Words>, row: usize) -> bool {
+        for (index, strings) in keys.strings.iter().enumerate() {
+            let stored = &self.strings.as_bytes()[self.string_range(group, index)];
+            let string = bytes_at(strings, row);
+            // See `scan::conditions::empty_strings` for why empty strings are not compared.
+            if stored.len() != string.len() || (!string.is_empty() && stored != string) {
+                return false;
+            }
+        }
+        true
+    }
+}
+
+/// Returns the byte that marks the slot of a hash. Its high bit is set.
+#[inline]
+fn tag(hash: u64) -> u64 {
+    (hash & 0x7f) | 0x80
+}
+
+/// Returns the high bits of the bytes that have the tag of `hash`. Those of used slots above the first may be included.
+#[inline]
+fn matching_slots(tags: u64, hash: u64) -> u64 {
+    let differences = tags ^ (tag(hash) * ONES);
+    differences.wrapping_sub(ONES) & !differences & (ONES << 7)
+}
+
+/// Returns the high bits of the bytes that are free.
+#[inline]
+fn free_slots(tags: u64) -> u64 {
+    !tags & (ONES << 7)
+}
+
+#[inline]
+fn first_slot(high_bits: u64) -> usize {
+    high_bits.trailing_zeros() as usize / 8
+}
+
+/// Returns a string, or an empty one for NULL, which the words tell apart.
+#[inline]
+fn bytes_at(strings: &StringArray, row: usize) -> &[u8] {
+    if strings.is_null(row) { &[] } else { strings.value(row).as_bytes() }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use arrow::array::Int64Array;
+
+    use super::*;
+
+    fn look_up(table: &mut GroupTable, columns: &[ArrayRef]) -> Lookup {
+        let rows = Vec::from_iter(0..columns[0].len() as u32);
+        table.look_up(columns, &table.shape.hashes(columns, table.seed), &rows)
+    }
+
+    #[test]
+    fn full_table_finds_its_groups_and_adds_none() {
+        let mut table = GroupTable::new(KeyShape { word_count: 1, string_count: 0 }, 1);
+        let numbers = |numbers: Vec<i64>| [Arc::new(Int64Array::from(numbers)) as ArrayRef];
+        // The table grows in the first round, and only finds its groups in the second.
+        for start in (0..2).flat_map(|_| (0..GROUPS_MAX).step_by(1024)) {
+            let found = look_up(&mut table, &numbers((start as i64..).take(1024).collect()));
+            assert_eq!(found.groups, Vec::from_iter(start..start + 1024));
+        }
+        let found = look_up(&mut table, &numbers(vec![-1, GROUPS_MAX as i64 - 1, 0, -1]));
+        assert_eq!((found.rows, found.groups, found.missing), (vec![1, 2], vec![GROUPS_MAX - 1, 0], vec![0, 3]));
+    }
+
+    #[test]
+    fn strings_with_equal_words_differ() {
+        let mut table = GroupTable::new(KeyShape { word_count: 1, string_count: 2 }, 1);
+        let columns: [ArrayRef; 3] = [
+            Arc::new(Int64Array::from(vec![7; 4])),
+            Arc::new(StringArray::from(vec!["a", "ab", "", "ab"])),
+            Arc::new(StringArray::from(vec!["b", "", "ab", ""])),
+        ];
+        assert_eq!(look_up(&mut table, &columns).groups, [0, 1, 2, 1]);
+    }
+}
