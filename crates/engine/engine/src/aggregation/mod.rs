@@ -44,10 +44,11 @@ const KEYS_AND_STATES_MAX: usize = 160;
 /// the planner transfers rows instead.
 const EXPRESSION_NODES_MAX: usize = 64;
 
-/// The functions that scanning nodes evaluate in a partial aggregate. Each takes roughly constant time per value.
+/// The functions that scanning nodes evaluate in a partial aggregate. Each takes about as long as reading its arguments.
 const SUPPORTED_FUNCTIONS: &str = "date_trunc date_part date_bin time_bucket timezone add_interval in_microseconds \
     exact_add exact_subtract exact_multiply exact_divide exact_modulo positive_zero nearest_whole abs floor ceil round \
-    trunc signum sqrt ln log10 exp power sin cos radians greatest least nullif distance_km width_bucket";
+    trunc signum sqrt ln log10 exp power sin cos radians greatest least nullif distance_km width_bucket \
+    character_length octet_length";
 
 /// The kind of a partial state. Several aggregate functions may share one kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

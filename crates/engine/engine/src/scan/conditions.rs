@@ -5,6 +5,7 @@
 //! | On run-end encoded columns, such as `site_name LIKE '%,%'` | Once per run, also for partitions that share the runs |
 //! | On one such column of integers, such as `sensor_id % 8 = 0` | Once per integer, if their range is small |
 //! | A range of one field, a set of integers, or `IS NULL` | On the stored codes; see [`super::key_condition`] |
+//! | `= ''` or `<> ''` on plain strings | On their offsets |
 //! | Any other on one dictionary-encoded column | Once per dictionary entry that occurs |
 //! | Any other | By DataFusion, on the rows that earlier conditions have not decided |
 //!
@@ -16,10 +17,10 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use arrow::array::{Array, ArrayRef, AsArray, DictionaryArray, Int32Array, Int64Array, RecordBatch};
+use arrow::array::{Array, ArrayRef, AsArray, DictionaryArray, Int32Array, Int64Array, RecordBatch, StringArray};
 use arrow::buffer::{BooleanBuffer, Buffer};
 use arrow::compute::take;
-use arrow::datatypes::{ArrowNativeType, Field, Int32Type, Schema, SchemaRef};
+use arrow::datatypes::{ArrowNativeType, DataType, Field, Int32Type, Schema, SchemaRef};
 use arrow::error::ArrowError;
 use datafusion::logical_expr::Operator;
 use datafusion::physical_expr::expressions::{BinaryExpr, CastExpr, Column, InListExpr, IsNullExpr, LikeExpr, Literal};
@@ -75,6 +76,11 @@ pub(super) enum Condition {
     /// An [`ordered`] field is NULL.
     Null {
         column: usize,
+    },
+    /// A plain string is, or is not, empty.
+    Empty {
+        column: usize,
+        is_wanted: bool,
     },
     Other(Box<Expression>),
 }
@@ -133,6 +139,8 @@ impl Condition {
                 && ordered::is_ordered(&table.columns.get(column)?.data_type)
             {
                 parts.push(Condition::Null { column });
+            } else if let Some(condition) = as_test_for_empty(part, table) {
+                parts.push(condition);
             } else if let Some(either) = part.downcast_ref::<BinaryExpr>().filter(|it| *it.op() == Operator::Or)
                 && collect_columns(part).len() > 1
             {
@@ -152,7 +160,7 @@ impl Condition {
         }
         parts.sort_by_key(|part| match part {
             Condition::Other(expression) if expression.is_on_tags => 0,
-            Condition::Keys(_) | Condition::Null { .. } => 1,
+            Condition::Keys(_) | Condition::Null { .. } | Condition::Empty { .. } => 1,
             Condition::All(_) | Condition::Any(_) => 2,
             Condition::Other(expression) => 2 + expression.columns.len() + 2 * usize::from(!expression.is_cheap),
         });
@@ -172,6 +180,9 @@ impl Condition {
             }
             Condition::Keys(conditions) => return KeyCondition::mask_of_all(conditions, zone, candidates),
             Condition::Null { column } => !&zone.rows_between(*column, i64::MIN, i64::MAX, &candidates)?,
+            Condition::Empty { column, is_wanted } => {
+                empty_strings(zone.select(&[*column], None).ok()?.column(0).as_string_opt()?, *is_wanted)
+            }
             Condition::Other(expression) => expression.mask(zone, &candidates, effort)?,
         };
         Some(&mask & &candidates)
@@ -183,7 +194,7 @@ impl Condition {
             Condition::All(parts) => parts.iter().flat_map(Condition::required_keys).collect(),
             Condition::Keys(conditions) => conditions.iter().collect(),
             Condition::Other(expression) => expression.tag_keys.iter().collect(),
-            Condition::Any(_) | Condition::Null { .. } => Vec::new(),
+            Condition::Any(_) | Condition::Null { .. } | Condition::Empty { .. } => Vec::new(),
         }
     }
 
@@ -228,6 +239,28 @@ impl Condition {
         let apply =
             |parts: &[Condition], rows| parts.iter().try_fold(rows, |rows, it| it.mask(zone, rows, Effort::Cheap));
         apply(&parts[tag_count..], narrow(apply(&parts[..tag_count], BooleanBuffer::new_set(zone.len()))?))
+    }
+}
+
+fn as_test_for_empty(condition: &Arc<dyn PhysicalExpr>, table: &TableSchema) -> Option<Condition> {
+    let comparison = condition.downcast_ref::<BinaryExpr>()?;
+    let column = comparison.left().downcast_ref::<Column>()?.index();
+    let constant = comparison.right().downcast_ref::<Literal>()?.value().try_as_str()??;
+    let is_test = matches!(comparison.op(), Operator::Eq | Operator::NotEq)
+        && constant.is_empty()
+        && table.columns.get(column)?.data_type == DataType::Utf8;
+    is_test.then_some(Condition::Empty { column, is_wanted: *comparison.op() == Operator::Eq })
+}
+
+/// Returns the strings that are empty, or those that are not.
+///
+/// Comparing them calls `memcmp` with a dangling pointer and a length of 0. With AVX-512, that has taken 100 ns a row.
+fn empty_strings(strings: &StringArray, is_wanted: bool) -> BooleanBuffer {
+    let offsets = strings.value_offsets();
+    let mask = BooleanBuffer::collect_bool(strings.len(), |row| (offsets[row] == offsets[row + 1]) == is_wanted);
+    match strings.nulls() {
+        Some(nulls) => &mask & nulls.inner(),
+        None => mask,
     }
 }
 

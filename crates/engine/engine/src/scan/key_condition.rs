@@ -119,7 +119,7 @@ impl KeyCondition {
 }
 
 /// Adds the inclusive ranges of keys for which `expr` is true, and returns their column. Returns `None` unless `expr`
-/// is a disjunction of lists and ranges of one column.
+/// is a disjunction of lists, ranges and inequalities of one column.
 fn collect_ranges(expr: &Arc<dyn PhysicalExpr>, table: &Schema, ranges: &mut Vec<(i64, i64)>) -> Option<usize> {
     if let Some(either) = expr.downcast_ref::<BinaryExpr>().filter(|it| *it.op() == Operator::Or) {
         let column = collect_ranges(either.right(), table, ranges)?;
@@ -131,6 +131,13 @@ fn collect_ranges(expr: &Arc<dyn PhysicalExpr>, table: &Schema, ranges: &mut Vec
             let key = constant_key(item.downcast_ref::<Literal>()?.value(), table.fields().get(column)?.data_type())?;
             ranges.push((key, key));
         }
+        return Some(column);
+    }
+    if let Some(unequal) = expr.downcast_ref::<BinaryExpr>().filter(|it| *it.op() == Operator::NotEq) {
+        let column = unequal.left().downcast_ref::<Column>()?.index();
+        let constant = unequal.right().downcast_ref::<Literal>()?.value();
+        let key = constant_key(constant, table.fields().get(column)?.data_type())?;
+        ranges.extend([(i64::MIN, key.checked_sub(1)?), (key.checked_add(1)?, i64::MAX)]);
         return Some(column);
     }
     let range = RangePredicate::from_expr(expr, table)?;

@@ -6,7 +6,7 @@ use std::collections::BinaryHeap;
 use arrow::array::{Array, ArrayRef, AsArray, BooleanBufferBuilder, Int64Array, StringArray, UInt32Array};
 use arrow::buffer::BooleanBuffer;
 use arrow::compute::{SortColumn, SortOptions, lexsort_to_indices};
-use arrow::datatypes::Int32Type;
+use arrow::datatypes::{DataType, Int32Type};
 use datafusion::common::plan_err;
 use datafusion::error::Result;
 use datafusion::execution::TaskContext;
@@ -59,6 +59,7 @@ impl ZoneStage {
                 let key = |order: &ColumnOrder| SortKey {
                     order: *order,
                     is_ordered: ordered::is_ordered(&table.columns[order.column].data_type),
+                    is_plain_string: table.columns[order.column].data_type == DataType::Utf8,
                     may_have_nulls: !filter.rejects_nulls(order.column),
                 };
                 let keys = top.order.iter().take(RANKED_KEYS).map(key).collect();
@@ -83,6 +84,7 @@ pub struct TopK {
 struct SortKey {
     order: ColumnOrder,
     is_ordered: bool,
+    is_plain_string: bool,
     /// Whether the key can be null in a matching row.
     may_have_nulls: bool,
 }
@@ -118,9 +120,9 @@ impl SortKey {
 
     /// Returns the rank of a row of `values`, whose [`ordered`] keys are `numbers`.
     fn row_rank(&self, values: &ArrayRef, numbers: Option<&Int64Array>, row: usize) -> Rank {
-        let string = || {
-            let strings = values.as_dictionary_opt::<Int32Type>()?;
-            self.string_rank(strings.values().as_string_opt()?, strings.key(row)?)
+        let string = || match values.as_dictionary_opt::<Int32Type>() {
+            Some(strings) => self.string_rank(strings.values().as_string_opt()?, strings.key(row)?),
+            None => self.string_rank(values.as_string_opt()?, row),
         };
         match numbers {
             _ if values.is_null(row) => self.null_rank(),
@@ -197,15 +199,17 @@ impl TopK {
         self.excludes(std::iter::once(self.keys[0].best_rank(bounds, None)))
     }
 
-    /// Removes the `rows` whose first sort key is a number or NULL, and ranks after the best rows so far.
+    /// Removes the `rows` whose first sort key is a number, a plain string or NULL, and ranks after the best rows so far.
     pub(super) fn within_threshold(&self, zone: &ZoneRows, rows: BooleanBuffer) -> BooleanBuffer {
-        let SortKey { order, is_ordered, may_have_nulls } = self.keys[0];
-        let best = Some(self.best.lock()).filter(|best| is_ordered && best.len() == self.top.count);
+        let SortKey { order, is_ordered, is_plain_string, may_have_nulls } = self.keys[0];
+        let best =
+            Some(self.best.lock()).filter(|best| (is_ordered || is_plain_string) && best.len() == self.top.count);
         let threshold = best.and_then(|best| Some(best.peek()?[0].clone()));
         let between = |low, high| zone.rows_between(order.column, low, high, &rows);
         let within = match threshold {
+            Some(Rank::Ascending(last) | Rank::Descending(Reverse(last))) => strings_up_to(&last, order, zone, &rows),
             // The best rows are all null.
-            Some(Rank::First) => between(i64::MIN, i64::MAX).map(|values| &rows & &!&values),
+            Some(Rank::First) if is_ordered => between(i64::MIN, i64::MAX).map(|values| &rows & &!&values),
             Some(Rank::Number(i64::MAX)) => None,
             // Removing the worse values keeps the nulls.
             Some(Rank::Number(rank)) if order.nulls_first && may_have_nulls => {
@@ -218,6 +222,17 @@ impl TopK {
         };
         within.unwrap_or(rows)
     }
+}
+
+/// Removes the `rows` whose plain string sorts after `last`.
+fn strings_up_to(last: &str, order: ColumnOrder, zone: &ZoneRows, rows: &BooleanBuffer) -> Option<BooleanBuffer> {
+    let values = zone.select(&[order.column], None).ok()?;
+    let strings = values.column(0).as_string_opt::<i32>()?;
+    let worse = if order.descending { Ordering::Less } else { Ordering::Greater };
+    // Most strings differ in their first byte, which saves a call.
+    let compare = |string: &str| string.bytes().next().cmp(&last.bytes().next()).then_with(|| string.cmp(last));
+    let is_kept = |row| if strings.is_null(row) { order.nulls_first } else { compare(strings.value(row)) != worse };
+    Some(rows & &BooleanBuffer::collect_bool(strings.len(), is_kept))
 }
 
 /// Narrows the matches to a superset of the top-k rows. If the first sort key is dictionary-encoded, a histogram of its

@@ -2,6 +2,7 @@
 //!
 //! - Grouping sets are derived from the groups of all their keys together.
 //! - A string that is computed from dictionary strings, such as `upper(status)`, is computed once for each of them.
+//!   So is a regular expression on plain strings, which costs more than grouping them.
 //!
 //! Both need aggregates that can be computed from those of subgroups: `count`, `sum`, `avg`, `min`, `max`, and those
 //! of [`moments`].
@@ -45,7 +46,7 @@ fn from_finest_groups(aggregate: &Aggregate, sets: &GroupingSet) -> Option<Logic
     }
     let keys = grouping_set_to_exprlist(&aggregate.group_expr).ok().filter(|keys| !keys.is_empty())?;
     let finest = keys.iter().enumerate().map(|(index, key)| (*key).clone().unalias().alias(key_name(index)));
-    let split = Split::new(&aggregate.aggr_expr, aggregate.input.schema())?;
+    let split = Split::new(&aggregate.aggr_expr, aggregate.input.schema(), &[])?;
     let groups = split.first_part(Arc::clone(&aggregate.input), finest.collect())?;
     let column = |key: &Expr| keys.iter().position(|other| *other == key).map(|index| named(key_name(index)));
     let columns = |keys: &Vec<Expr>| keys.iter().map(column).collect::<Option<_>>();
@@ -59,10 +60,12 @@ fn from_finest_groups(aggregate: &Aggregate, sets: &GroupingSet) -> Option<Logic
 
 fn by_stored_strings(aggregate: &Aggregate) -> Option<LogicalPlan> {
     let columns = aggregate.input.schema();
-    let is_stored =
-        |column: &Column| Expr::Column(column.clone()).get_type(columns).is_ok_and(|it| it == dictionary_type());
-    let is_computed_string = |key: &Expr| {
+    let has_type =
+        |column: &Column, wanted| Expr::Column(column.clone()).get_type(columns).is_ok_and(|it| it == wanted);
+    let is_computed_string = |key: &Expr| -> bool {
         let is_string = key.get_type(columns).is_ok_and(|it| it.is_string() || it == dictionary_type());
+        let is_stored =
+            |column| has_type(column, dictionary_type()) || has_type(column, DataType::Utf8) && has_regex(key);
         is_string && key.try_as_col().is_none() && key.any_column_refs() && key.column_refs().into_iter().all(is_stored)
     };
     let keys: Vec<Expr> = aggregate.group_expr.iter().map(|key| key.clone().unalias()).collect();
@@ -82,9 +85,14 @@ fn by_stored_strings(aggregate: &Aggregate) -> Option<LogicalPlan> {
         }
     }
     first_keys.extend(stored.into_iter().cloned().map(Expr::Column));
-    let split = Split::new(&aggregate.aggr_expr, columns)?;
+    let split = Split::new(&aggregate.aggr_expr, columns, &first_keys)?;
     let groups = split.first_part(Arc::clone(&aggregate.input), first_keys)?;
     split.second_part(groups, second_keys, &aggregate.schema)
+}
+
+fn has_regex(key: &Expr) -> bool {
+    let is_regex = |part: &Expr| matches!(part, Expr::ScalarFunction(call) if call.name().starts_with("regexp_"));
+    key.exists(|part| Ok(is_regex(part))).unwrap_or(false)
 }
 
 /// Returns whether a grouping above `plan` may be pushed down.
@@ -107,8 +115,9 @@ struct Split {
 }
 
 impl Split {
-    /// Returns `None` if one of the `calls` cannot be split. `columns` are those of their input.
-    fn new(calls: &[Expr], columns: &DFSchema) -> Option<Split> {
+    /// Returns `None` if one of the `calls` cannot be split. `columns` are those of their input, and `keys` are among
+    /// those of the first part.
+    fn new(calls: &[Expr], columns: &DFSchema, keys: &[Expr]) -> Option<Split> {
         let mut split = Split::default();
         for expr in calls {
             let Expr::AggregateFunction(call) = expr.clone().unalias() else { return None };
@@ -125,6 +134,9 @@ impl Split {
             }
             let [argument] = call.params.args.as_slice() else { return None };
             let result = match (call.func.name(), &result_type) {
+                ("min" | "max", _) if call.params.filter.is_none() && keys.contains(argument) => {
+                    split.add_second(Expr::AggregateFunction(call))
+                }
                 ("min" | "max" | "sum", _) => split.add(call.clone(), |partial| call.func.call(vec![partial])),
                 (checked_sum::NAME, DataType::Int64) => {
                     split.add(call.clone(), |partial| call.func.call(vec![cast(partial, SUMMED_TYPE)]))
@@ -146,10 +158,16 @@ impl Split {
 
     /// Adds a call to the first part, and one that combines its results to the second. Returns the column of the latter.
     fn add(&mut self, call: AggregateFunction, combine: impl Fn(Expr) -> Expr) -> Expr {
-        let [first, second] = ["partial", "total"].map(|step| format!("__{step}_{}", self.first_calls.len()));
-        self.second_calls.push(combine(named(first.clone())).alias(&second));
-        self.first_calls.push(Expr::AggregateFunction(call).alias(first));
-        named(second)
+        let first = format!("__partial_{}", self.first_calls.len());
+        self.first_calls.push(Expr::AggregateFunction(call).alias(&first));
+        self.add_second(combine(named(first)))
+    }
+
+    /// Adds a call to the second part, and returns its column.
+    fn add_second(&mut self, call: Expr) -> Expr {
+        let name = format!("__total_{}", self.second_calls.len());
+        self.second_calls.push(call.alias(&name));
+        named(name)
     }
 
     fn first_part(&self, input: Arc<LogicalPlan>, keys: Vec<Expr>) -> Option<LogicalPlan> {
