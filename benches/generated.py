@@ -199,7 +199,8 @@ def run(directory, tables, queries, arguments):
             systems["DataFusion"] = open_datafusion(directory, tables)
         node = open_overlay(arguments.overlay, directory, directory, tables, stack)
         if arguments.previous:
-            previous = open_overlay(arguments.previous, directory / "previous", directory, tables, stack)
+            # Inside `directory`, it would find the state of the other node.
+            previous = open_overlay(arguments.previous, directory.with_name(f"{directory.name}-previous"), directory, tables, stack)
             previous.wait_until_idle()
             systems[PREVIOUS] = previous.table
         node.wait_until_idle()
