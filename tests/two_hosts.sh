@@ -175,10 +175,11 @@ for host in $first $second; do
         "B C D E F store their replicas on the same disk although they are on 2 hosts" "1 warning, 0 problems"
     # The default strategy would read the rows on the Leader's host.
     check $host 0 "overlay cluster control forwarding capacity"
-    # A link counts as slow until one heartbeat has been fast, which may take a while on a busy machine.
+    # This one chooses by measured times, so on a busy machine any one query may stay on that host too.
     deadline=$((SECONDS + 30))
-    until grep -q "A → E" <<<"$(on $host "overlay query --format csv -o rows.csv" 2>&1)" || ((SECONDS >= deadline)); do :; done
-    check $host 0 "overlay query --format csv -o rows.csv" "A → B" "A → E"
+    until check $host 0 "overlay query --format csv -o rows.csv"; [[ $output == *"A → B"* && $output == *"A → E"* ]]; do
+        ((SECONDS < deadline)) || { printf '%s\nno query used both teams\n' "$output"; exit 1; }
+    done
     check $host 0 "overlay cluster control forwarding parallel"
     assert_equal $(($(wc -l <"$work_dir/$host/rows.csv") - 1)) "$all" "rows queried from $host"
     check $host 0 "overlay query PM2.5 --format csv -o rows.csv"
