@@ -110,13 +110,13 @@ struct Grouping {
     calls: Vec<AggregateCall>,
     /// The packed keys, followed by the operands.
     keyed_schema: SchemaRef,
-    /// The same without dictionaries, for rows that are set aside.
+    /// The schema of stored rows: `keyed_schema` with plain strings instead of dictionaries.
     stored_schema: SchemaRef,
     /// The keys, followed by the aggregates.
     schema: SchemaRef,
 }
 
-/// What the shards of one execution share.
+/// The state that all shards of one execution share.
 struct Execution {
     grouping: Arc<Grouping>,
     top: Option<TopGroups>,

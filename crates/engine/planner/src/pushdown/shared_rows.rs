@@ -15,7 +15,7 @@ use overlay_sql::syntax::asof_join::has_subquery;
 use overlay_sql::syntax::materialize::Materialize;
 use overlay_sql::walk::PlanWalk;
 
-/// What the reader of one copy needs. Columns are given by their positions.
+/// The requirements of one use of a shared plan. Columns are given by their positions.
 struct Use {
     columns: BTreeSet<usize>,
     /// For some columns, a condition on that column alone, which all needed rows meet.
