@@ -180,7 +180,7 @@ slow_checks() {
     slow long-history 180 with_release with OVERLAY_SECONDS=120 OVERLAY_RESUME_S_MAX=6 seeded OVERLAY_SEED 1 pytest -s tests/test_history.py
     ## Checks the current values, the public page and the alerts when smoke arrives in towns with a faulty sensor.
     slow smoke-arrivals 60 with_release seeded SEED 1 pytest tests/air_quality/test_smoke.py -k 'ten_minutes or clean_air'
-    ## Checks that no random sequence of operations publishes a private site.
+    ## Checks that no random sequence of operations shows a site that is not on the public list.
     slow privacy 120 with_release with SEQUENCES=10 seeded SEED 10 pytest tests/operations/test_privacy.py -k sequence
     ## Runs a network with 79 million rows on a node of 512 MiB, and fails if a request fails or a peak reaches 400 MiB.
     slow small-machine 720 with_release small_machine

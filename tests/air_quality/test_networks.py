@@ -105,7 +105,7 @@ def test_rules_and_statuses_follow_a_table(cluster):
     assert sites(cluster, "air") == ["park,false"]
     cluster.run("network", "air", "--add", "homes", message="air, homes")
     assert sites(cluster, "air") == ["home,true", "park,false"]
-    assert rows(cluster, "SELECT site_id FROM air_site_states WHERE is_public") == ["park"]
+    assert rows(cluster, "SELECT site_id FROM air_site_states WHERE listing = 'withdrawn'") == ["home"]
     assert [table["network"]["added"] for table in json.loads(cluster.run("table", "list", "--format", "json"))] == [["homes"]] * 2
     for refused in "publish homes", "table remove air", "table declare homes --remove":
         cluster.run(*refused.split(), code=2, message="is in the network air")
@@ -156,6 +156,7 @@ def test_tokens_gain_no_table(secure_cluster):
     assert sites(cluster, "homes", OVERLAY_TOKEN=of_homes) == ["home,true"]
     for view in "site_states", "site_details":
         assert "park" not in rows(cluster, f"SELECT site_id FROM homes_{view}", OVERLAY_TOKEN=of_homes)
+    assert "park" not in cluster.call("sql", "EXPLAIN SELECT * FROM homes_site_states", variables={"OVERLAY_TOKEN": of_homes}).stdout
     for secret, table in (of_air, "homes"), (of_homes, "air"), (of_homes, "air_checked"), (of_homes, "air_flags"):
         cluster.run("sql", f"SELECT * FROM {table}", code=2, OVERLAY_TOKEN=secret)
 

@@ -125,8 +125,6 @@ class Sites(unittest.TestCase):
         self.load("listed", sites("Old", 42.2))
         self.load("listed", sites("Twice", 42.3))
         self.overlay("table declare air --site sensor --value pm25 --sites listed")
-        self.assertIn("--site-status status", self.overlay("site air"))
-        self.overlay("table declare air --site sensor --value pm25 --sites listed --site-status status")
         report = self.node.call("doctor").stdout
         self.assertIn("listed has contradictory rows for these sites of air: a", report)
         self.assertIn("these statuses in listed are unknown, and count as private: active", report)

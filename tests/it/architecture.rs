@@ -166,7 +166,7 @@ const NODE_LAYERS: &str = "http_client import_select partitions configured repli
     write::queues write::batch write::locks write::expiry_clock air::write::device_records write::fence write::writer \
     write::check_table_name write::permissions write::adoption write::workspace \
     air::write::supporting air::write::privacy air::write::jurisdiction write::transaction write::plan \
-    air::write::earlier_statuses air::write::stored_instruments air::write::splits \
+    air::write::stored_instruments air::write::splits \
     write::maintenance write::live air::write::companion write::entry::importer \
     air::write::instruments air::write::device_rows air::write::senders air::write::device_filter write::entry write \
     air::write error members query notify services::objects::checks air::service services air \

@@ -53,7 +53,6 @@ def start_network(node, now):
     token = add_device(node, "line-protocol", "park", "--position", "42.1,-122.7")
     write(node, token, now, 200)
     node.run("publish", "air")
-    wait_until(lambda: list(node.dir.glob(".overlay/nodes/*/statuses_recorded")))
     return token
 
 
@@ -118,7 +117,6 @@ def test_partition_without_manifests_stays_marked_in_a_report_and_after_a_restor
         for age_days in 800, 400:
             write(node, token, now - age_days * DAY_S, 5, hours=0)
         flush(node)
-        wait_until(lambda: list(node.dir.glob(".overlay/nodes/*/statuses_recorded")))
         node.run("backup", "whole")
     for manifest in max(node.dir.glob(".overlay/nodes/*/copies/2*")).glob("_manifest.*"):
         flip_bit(manifest, 100)

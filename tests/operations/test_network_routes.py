@@ -54,9 +54,13 @@ def test_an_edit_is_validated_and_names_its_author(cluster):
     for edit in {"position": [0, 0]}, {"position": [91, 0]}, {"status": "secret"}, {"from": "soon"}, {"staus": "private"}:
         assert call(cluster, "edit-site/old", cluster.writer, {"site_id": "home", **edit}) == 400, edit
     assert call(cluster, "edit-site/old", cluster.writer, {"site_id": "home", "status": "private"}) is None
-    assert [site["is_public"] for site in call(cluster, "sites/air", cluster.writer)] == [False, True]
+    assert [site["listing"] for site in call(cluster, "sites/air", cluster.writer)] == ["withdrawn", "waiting"]
+    assert call(cluster, "accept-sites/air", cluster.writer, ["park"]) == 403
     # Both the creation of the table and the edit are the caller's.
     assert cluster.run("table", "history", "air_site_edits").count("writer") == 2
+    # A writer may end the status, but not publish the site.
+    assert call(cluster, "edit-site/old", cluster.writer, {"site_id": "home", "status": "outdoor"}) is None
+    assert call(cluster, "sites/air", cluster.writer)[0]["listing"] == "withdrawn"
 
 
 def test_operations_have_the_permissions_of_their_caller(cluster):

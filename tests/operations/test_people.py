@@ -119,7 +119,10 @@ def test_caretaker_tends_sensors_and_cannot_change_readings(cluster):
         assert "caretaker" in run(*command.split(), code=2), command
     assert call(cluster, "devices/park", token, {"key": "pm25", "meaning": "OZONE:PPM", "sites": []}, "PATCH")[0] == 403
     assert call(cluster, "alerts/wipe", token, {"sql": "DELETE FROM air WHERE pm25 = 7"})[0] == 400
-    assert call(cluster, "query", token, "DELETE FROM air_site_edits")[0] >= 400
+    assert call(cluster, "query", token, "DELETE FROM air_site_edits")[0] == 200
+    assert "withdrawn" in run("site", "air", "park")
+    assert call(cluster, "accept-sites/air", token, ["park"])[0] == 200
+    assert "listed" in run("site", "air", "park")
     for credential in token, device:
         assert call(cluster, "/write?precision=s", credential, "air,sensor=park pm25=0 1700000000")[0] >= 400
         call(cluster, "/query?q=DROP+MEASUREMENT+air", credential)

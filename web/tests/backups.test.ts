@@ -27,7 +27,7 @@ test("asks for backups, schedules them, and explains a missing disk", ({ page },
     await expect(card).toContainText("No backup is scheduled");
   }));
 
-test("makes every site private if no backup has the damaged edits", ({ page, allowedErrors }, info) =>
+test("discards damaged edits, and keeps private sites off the list", ({ page, allowedErrors }, info) =>
   Cluster.runSingleNode(async (cluster) => {
     // Queries of the network fail while its edits are missing.
     allowedErrors.push(/status of 503/);
@@ -35,7 +35,6 @@ test("makes every site private if no backup has the damaged edits", ({ page, all
     await cluster.overlay(..."table declare air --site sensor --value pm25 --interval 1h".split(" "));
     await cluster.overlay("backup", info.outputPath("stick"), "--every", "1d");
     await cluster.overlay("site", "air", "home", "--status", "private");
-    await cluster.overlay("device", "add", "line-protocol", "shed");
     await cluster.overlay("publish", "air");
     await cluster.overlay("down");
     for (const name of await readdir(cluster.directory, { recursive: true })) {
@@ -55,7 +54,7 @@ test("makes every site private if no backup has the damaged edits", ({ page, all
     await expect(page.getByText("The repair has started")).toBeVisible();
     await page.screenshot({ path: info.outputPath("damage.png") });
     await button(page, "Set up the sites again").click();
-    await button(page, "Make all private").click();
-    await expect(page.getByText("Every site is private now")).toBeVisible();
-    expect(await cluster.overlay("site", "air")).toMatch(/home +private.*park +private.*shed +private/s);
+    await button(page, "Discard the edits").click();
+    await expect(page.getByText("The edits are discarded")).toBeVisible();
+    expect(await cluster.overlay("site", "air")).toMatch(/home +outdoor +withdrawn.*park +outdoor +listed/s);
   }));

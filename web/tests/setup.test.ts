@@ -3,7 +3,7 @@
 import { Cluster } from "./cluster";
 import { button, expect, test } from "./fixtures";
 
-test("declares a table as suggested, publishes it and stops that", ({ page, allowedErrors }) =>
+test("declares a table as suggested, publishes it, accepts a new site and stops", ({ page, allowedErrors }, info) =>
   Cluster.runSingleNode(async (cluster) => {
     await cluster.write("air.csv", "time,sensor,pm25_a,pm25_b\n2024-06-01 12:00,roof,5,7\n");
     await cluster.overlay("import", "air.csv", "--time-zone", "Asia/Tokyo");
@@ -33,12 +33,28 @@ test("declares a table as suggested, publishes it and stops that", ({ page, allo
     await page.getByLabel("Title").fill("Our air");
     allowedErrors.push(/tile\.openstreetmap\.org|ERR_NAME_NOT_RESOLVED/);
     await page.getByLabel("Show streets").check();
+    await expect(page.getByText("These sites will be public: roof.")).toBeVisible();
     await button(page, "Publish").click();
     await expect(page.getByRole("link", { name: `${cluster.url}/public/air` })).toHaveAttribute("href", "/public/air");
     expect(await (await published()).json()).toMatchObject({
       title: "Our air",
       map: { attribution: "© OpenStreetMap contributors" },
     });
+
+    for (const site of ["home", "shed"]) await cluster.overlay("site", "air", site, "--add", "--position", "35,139");
+    await page.goto(`${cluster.url}/#/sensors?table=air&tab=sites`);
+    await expect(page.getByText("Not public yet: 2 new sites.")).toBeVisible();
+    await page.screenshot({ path: info.outputPath("waiting.png") });
+    await button(page, "Review").click();
+    await dialog.getByLabel("home").uncheck();
+    await page.screenshot({ path: info.outputPath("review.png") });
+    await button(dialog, "Accept").click();
+    await expect(page.getByText("Not public yet: 1 new site.")).toBeVisible();
+    expect(await cluster.overlay("site", "air")).toMatch(/home .*waiting.*roof .*listed.*shed .*listed/s);
+
+    await page.getByRole("navigation").getByRole("link", { name: "Publish" }).click();
+    await expect(page.getByText("Not public yet: 1 new site.")).toBeVisible();
+    await page.screenshot({ path: info.outputPath("publish.png") });
     await button(page, "Unpublish").click();
     await button(dialog, "Unpublish").click();
     await expect(button(page, "Publish")).toBeVisible();

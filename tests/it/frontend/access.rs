@@ -217,8 +217,16 @@ async fn foreign_hosts_without_the_key_reach_only_public_paths() {
                     .any(|route| route == name)
                     || ["/write", "/api/v2/write", "/api/v3/write_lp", "/query"].contains(path)
                     || ["test-alert", "add-flag", "remove-flag", "edit-site", "resume-retention"].contains(&operation)
-                    || ["calibrate", "use-channel", "note-repair", "preview", "set-rules", "pause-alert"]
-                        .contains(&operation)
+                    || [
+                        "calibrate",
+                        "use-channel",
+                        "note-repair",
+                        "preview",
+                        "set-rules",
+                        "pause-alert",
+                        "accept-sites",
+                    ]
+                    .contains(&operation)
                     || ["backups", "back-up", "notifications", "notifications/test"].contains(&name)
                     || path.contains("/device");
             assert_eq!((is_rejected, reply.status == 401), (reads, needs_key), "{path}: {}", reply.status);

@@ -175,6 +175,9 @@ async fn check_devices_and_public_page(sandbox: &TestSandbox) {
         assert_eq!(response.status, status, "{token}: {}", response.text());
     }
     assert_eq!(public_sites(sandbox).await, ["park"]);
+    // The upgrade has listed only the sites that were public.
+    sandbox.run_expecting(&["sql", "INSERT INTO air (time, sensor, pm25) VALUES (now(), 'new', 5)"], 0, &[]);
+    sandbox.run_expecting(&["site", "air", "new", "--position", "42.3,-122.5"], 0, &["--accept`: new"]);
     // Only its status has hidden the other site.
     sandbox.run_expecting(&["site", "air", "home", "--status", "outdoor"], 0, &[]);
     assert_eq!(public_sites(sandbox).await, ["home", "park"]);

@@ -10,6 +10,7 @@ use overlay_core::api::reason::Reason;
 use overlay_core::api::request::QuerySpec;
 use overlay_core::declaration::Declaration;
 use overlay_core::table::COLUMNS_MAX;
+use overlay_membership::stored_catalog;
 use overlay_transport::objects::ObjectRequest;
 use overlay_transport::services::TableEdit;
 use serde_json::json;
@@ -502,6 +503,11 @@ fn keys_of_sensors_are_united_unless_they_contradict_each_other() {
     assert_eq!(cluster.query("a", "SELECT r, s, v FROM united").unwrap(), "a|null|1 a|null|2 null|b|1 null|b|2");
 }
 
+fn is_withdrawn(cluster: &LiveCluster, network: &str, site: &str) -> bool {
+    let catalog = stored_catalog(&cluster.config, &"A".into()).unwrap();
+    catalog.public_list(network).is_some_and(|list| list.is_withdrawn(site))
+}
+
 #[test]
 fn overruled_removal_or_renaming_keeps_the_flags_and_the_private_sites() {
     for removal in [TableEdit::Remove, TableEdit::Rename("new".into())] {
@@ -524,7 +530,7 @@ fn overruled_removal_or_renaming_keeps_the_flags_and_the_private_sites() {
         assert_eq!(cluster.query("a", ROWS).unwrap(), "x|1 y|2");
         assert_eq!(cluster.query("a", "SELECT reason FROM t_flags").unwrap(), "broken");
         if is_renamed {
-            assert_eq!(cluster.query("a", "SELECT site_id, site_status FROM new_site_edits").unwrap(), "x|private");
+            assert!(is_withdrawn(&cluster, "new", "x"));
         }
     }
 }
@@ -565,7 +571,7 @@ fn table_that_leaves_its_network_keeps_the_sites_that_the_other_side_makes_priva
     cluster.call("b", async move |client| client.execute(sql(statement)).await.map(drop).unwrap());
     cluster.set_isolated("a", false);
     cluster.advance(15);
-    assert_eq!(cluster.query("a", "SELECT site_id, site_status FROM u_site_edits").unwrap(), "y|private");
+    assert!(is_withdrawn(&cluster, "u", "y"));
 }
 
 /// B stores a record, but A never learns of that. B then recovers it, and acknowledges its repetition without a change.

@@ -26,7 +26,7 @@ use overlay_core::api::failure::Failure;
 use overlay_core::declaration::Declaration;
 use overlay_core::site_edits;
 use overlay_membership::stored_catalog;
-use overlay_transport::objects::{NewAlert, ObjectRequest};
+use overlay_transport::objects::{ListChange, NewAlert, ObjectRequest};
 use overlay_transport::services::TableEdit;
 use parking_lot::Mutex;
 use serde_json::json;
@@ -42,7 +42,7 @@ const EPISODES: usize = 2;
 const DETECTION_S: u64 = 10;
 /// The values of a [`Item::Status`].
 const PRIVATE: u32 = 0;
-const OUTDOOR: u32 = 1;
+const ACCEPTED: u32 = 1;
 
 /// Something that is stored, and has a value or is absent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -116,19 +116,19 @@ impl Item {
     }
 
     /// Changes the item by a user's request.
-    async fn change(self, client: &Client, value: Option<u32>, unix_ms: u128) -> Result<(), Failure> {
+    async fn change(self, client: &Client, value: Option<u32>) -> Result<(), Failure> {
         let execute = async |statement: String| client.execute(sql(&statement)).await.map(drop);
         let request = match (self, value) {
             (Item::Row(number), _) => return execute(format!("DELETE FROM air WHERE sensor = 'row{number}'")).await,
             (Item::Table(number), _) => return execute(format!("DROP TABLE table{number}")).await,
             (Item::Column(number), _) => return execute(format!("ALTER TABLE air ADD column{number} TEXT")).await,
+            (Item::Status(number), Some(PRIVATE)) => {
+                let values = format!("('{number}', 'private')");
+                return execute(format!("INSERT INTO air_site_edits (site_id, site_status) VALUES {values}")).await;
+            }
             (Item::Status(number), _) => {
-                let status = if value == Some(PRIVATE) { "private" } else { "outdoor" };
-                let values = format!("('{number}', '{status}', to_timestamp({unix_ms} / 1000.0))");
-                return execute(format!(
-                    "INSERT INTO air_site_edits (site_id, site_status, edited_utc) VALUES {values}"
-                ))
-                .await;
+                let list = ListChange::Accept(vec![number.to_string()]);
+                ObjectRequest::ChangePublicList { table: "air".to_owned(), list }
             }
             (Item::Token(number), Some(_)) => {
                 let token = json!({ "is_revoked": false, "hash": format!("{number:064}"), "name": format!("token{number}"),
@@ -213,11 +213,9 @@ async fn read_state(client: &Client, catalog: &TableCatalog, may_be_stale: bool)
             state.extend(number_in(&column.name, "column").map(|number| (Item::Column(number), number)));
         }
     }
-    let edits = "SELECT (extract(epoch FROM edited_utc) * 1000000)::bigint, site_id, site_status FROM air_site_edits";
-    for row in select(edits.to_owned()).await? {
-        let fields = Vec::from_iter(row.split('|'));
-        state.insert(Item::Status(fields[1].parse().unwrap()), if fields[2] == "private" { PRIVATE } else { OUTDOOR });
-    }
+    let list = catalog.public_list("air").unwrap_or_default();
+    state.extend(list.accepted.iter().map(|site| (Item::Status(site.parse().unwrap()), ACCEPTED)));
+    state.extend(list.withdrawn().map(|site| (Item::Status(site.parse().unwrap()), PRIVATE)));
     for Alert { rule, .. } in catalog.objects() {
         state.insert(Item::Alert(number_in(&rule.name, "alert").unwrap()), rule.title.unwrap().parse().unwrap());
     }
@@ -281,7 +279,7 @@ impl Pair {
         }
         let item = rng.choice(items).unwrap();
         let value = match item {
-            Item::Status(_) => rng.choice([PRIVATE, OUTDOOR]),
+            Item::Status(_) => rng.choice([PRIVATE, ACCEPTED]),
             Item::Reading(_) | Item::Column(_) => Some(*counter),
             Item::Token(number) => (number == *counter).then_some(number),
             _ => (rng.u8(..4) > 0).then_some(*counter),
@@ -301,7 +299,7 @@ impl Pair {
         let outcome = self.cluster.call(leader, async move |client| {
             let change = async {
                 let Some(line) = line else {
-                    return item.change(&client, value, unix_ms).await.map_err(|it| it.message);
+                    return item.change(&client, value).await.map_err(|it| it.message);
                 };
                 match post(host, &line).await {
                     Some((204, _)) => Ok(()),

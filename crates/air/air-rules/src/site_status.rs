@@ -35,7 +35,7 @@ impl SiteStatus {
         }
     }
 
-    /// Returns whether a route without credentials may show the site.
+    /// Returns whether a route without credentials may show the site, if that is on the public list.
     pub fn is_public(self) -> bool {
         self == Self::Outdoor
     }

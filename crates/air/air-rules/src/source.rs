@@ -13,6 +13,11 @@ pub fn is_agency(source: &str) -> bool {
     rests.any(|rest| rest.is_empty() || rest.starts_with('-')) && !source.ends_with(SENSOR_SUFFIX)
 }
 
+/// Returns a regular expression for the sources that show all their sites to the public themselves.
+pub fn published_sources() -> String {
+    format!("^({}|sensor-community)(-|$)", AGENCIES.join("|"))
+}
+
 /// Returns the jurisdiction that a preset's `source` implies. AirNow and OpenAQ have sites in many countries.
 pub fn implied_jurisdiction(source: &str) -> Option<Jurisdiction> {
     match Vec::from_iter(source.split('-'))[..] {

@@ -10,7 +10,8 @@
 //! - [`declaration`]: which columns of a table are air-quality readings. [`flags`] exclude some, and [`calibrations`]
 //!   correct them; both are [`supporting`] tables. [`value_expression`] checks the text of a computed value.
 //! - [`pinned_table`]: the snapshot of a table that a query reads.
-//! - [`site_edits`]: the changes of the names, positions and statuses of air-quality sites.
+//! - [`site_edits`]: the changes of the names, positions and statuses of air-quality sites. [`public_list`] has the
+//!   sites that may be published.
 //! - [`aqi`]: the breakpoints of the Air Quality Index, for SQL functions and generated data.
 //! - [`jurisdiction`], [`air_index`]: the authorities whose rules a network can follow, and their indices.
 //! - [`stats`], [`row_counts`]: partition statistics and the row counts of writes.
@@ -53,6 +54,7 @@ pub mod observations;
 pub mod partition_id;
 pub mod pinned_table;
 pub mod plural;
+pub mod public_list;
 pub mod quote;
 pub mod readings;
 pub mod row_counts;

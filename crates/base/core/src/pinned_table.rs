@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use crate::jurisdiction::Jurisdiction;
 use crate::network::Network;
+use crate::public_list::PublicList;
 use crate::stats::PartitionStats;
 use crate::supporting::is_supporting;
 use crate::{Date, PartitionId, TableSchema};
@@ -40,6 +41,8 @@ pub struct PinnedTable {
     pub schema: TableSchema,
     /// The network of the table, unless that is alone and has no rules.
     pub network: Option<Arc<Network>>,
+    /// The public list of that network, if one is stored.
+    pub public_list: Option<Arc<PublicList>>,
     /// Whether a range query that names no table reads this one.
     pub is_default: bool,
     /// The version number, if the table was imported.
@@ -48,7 +51,7 @@ pub struct PinnedTable {
     pub partitions: Arc<Vec<PinnedPartition>>,
     /// Placeholders for the days that have no partition. They are pruned like real partitions.
     pub unassigned_days: Arc<Vec<PinnedPartition>>,
-    /// The partitions that damage has destroyed, and on which the privacy of no site depends.
+    /// The partitions that damage has destroyed, and that describe no site.
     pub lost: Vec<PartitionId>,
 }
 
@@ -71,6 +74,7 @@ impl PinnedTable {
             granted_views: Vec::new(),
             schema,
             network: None,
+            public_list: None,
             is_default: false,
             version: None,
             partitions: Arc::new(partitions),

@@ -36,7 +36,7 @@ pub const SITE_EDITS: SupportingKind = SupportingKind {
 pub const KINDS: [SupportingKind; 3] = [FLAGS, CALIBRATIONS, SITE_EDITS];
 
 /// The kinds that are renamed and removed with their network. The site edits stay with its name, because a device may
-/// create the table again, and its public page would show that.
+/// create the table again.
 pub const MOVING_KINDS: [SupportingKind; 2] = [FLAGS, CALIBRATIONS];
 
 /// Returns whether a table has the name and the columns of a supporting table.

@@ -36,6 +36,10 @@ pub struct Publication {
     pub embedders: Vec<String>,
     /// The secret from which the public IDs of the sites are derived. The Leader chooses it, and omits it from responses.
     pub salt: String,
+    /// Whether the sites come from the public list. The Leader sets it, and first makes that list for a page from before
+    /// release 0.4.0.
+    #[serde(default)]
+    pub has_list: bool,
 }
 
 /// Map tiles that the visitors' browsers request from another server.
@@ -61,6 +65,7 @@ impl Publication {
             index: AirIndex::Us,
             embedders: Vec::new(),
             salt: String::new(),
+            has_list: true,
         })
     }
 

@@ -5,6 +5,7 @@
 //! one snapshot, and a configured table has the same index in all snapshots.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::hash::Hash;
 use std::sync::Arc;
 
 use overlay_cluster::routing::inventory::KnownPartition;
@@ -106,9 +107,11 @@ impl CatalogSnapshot {
         let table = |((name, table_partitions), version): ((&String, &TablePartitions), Option<&TableVersion>)| {
             let schema = version.map_or_else(observations::table, |version| version.schema.clone());
             let partitions = table_partitions.partitions.values().map(pin_partition).collect();
+            let network = Network::find(&networks, name);
             PinnedTable {
                 version: version.map(|version| version.number),
-                network: Network::find(&networks, name).cloned().map(Arc::new),
+                public_list: catalog.object(network.map_or(name, |network| &network.name)).map(Arc::new),
+                network: network.cloned().map(Arc::new),
                 is_default: Some(name) == default_name,
                 ..PinnedTable::new(name, schema, partitions, table_partitions.unassigned_days.dates())
             }
@@ -203,7 +206,7 @@ impl CatalogSnapshot {
     /// rules, this is the version of its partitions.
     pub fn version(&self) -> u128 {
         if let [only] = self.partitions_by_table.as_slice()
-            && self.tables.iter().all(|table| table.network.is_none())
+            && self.tables.iter().all(|table| table.network.is_none() && table.public_list.is_none())
         {
             return only.version;
         }
@@ -230,6 +233,9 @@ impl CatalogSnapshot {
         // A network decides which tables the views read, in which order, and by which rules.
         for network in table_ids.iter().filter_map(|table_id| table_id.get_in(&self.tables)?.network.as_deref()) {
             hash.update(serde_json::json!(network).to_string().as_bytes());
+        }
+        for list in table_ids.iter().filter_map(|table_id| table_id.get_in(&self.tables)?.public_list.as_deref()) {
+            list.hash(&mut hash);
         }
         for view in self.tables.iter().filter(|table| table.schema.is_view()) {
             hash.update(view.name.as_bytes());

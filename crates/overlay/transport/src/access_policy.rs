@@ -155,6 +155,7 @@ pub const HTTP_ROUTES: &[(&str, Permission)] = &[
     ("/api/v1/use-channel/{name}", Annotate),
     ("/api/v1/note-repair/{name}", Annotate),
     ("/api/v1/report/{name}", Read),
+    ("/api/v1/accept-sites/{name}", Tend),
     ("/api/v1/preview/{name}", Tend),
     ("/api/v1/set-rules/{name}", Annotate),
     ("/api/v1/publish/{name}", Tend),

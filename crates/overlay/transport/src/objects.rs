@@ -13,6 +13,7 @@ use overlay_core::api::failure::Failure;
 use overlay_core::api::problem::Problem;
 use overlay_core::jurisdiction::Jurisdiction;
 use overlay_core::network::Rules;
+use overlay_core::public_list::PublicList;
 use serde::{Deserialize, Serialize};
 
 use crate::devices::{DeviceReply, DeviceRequest};
@@ -41,6 +42,7 @@ pub enum ObjectRequest {
     PauseAlert { name: String, pause: Option<Pause> },
     Publish(Publication),
     Unpublish { table: String },
+    ChangePublicList { table: String, list: ListChange },
     AddToNetwork { network: String, table: String },
     RemoveFromNetwork { network: String, table: String },
     SetRules { table: String, rules: RulesChange },
@@ -63,6 +65,16 @@ pub enum Pause {
     Until(u64),
     /// The seconds from now, by the Leader's clock.
     ForS(u32),
+}
+
+/// A change of the public list of a network.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ListChange {
+    /// Adds the sites with these IDs.
+    Accept(Vec<String>),
+    /// Applies the list that the `network` has in a backup. It adds sites only to the unstarted list of that very network.
+    Restore { network: String, saved: PublicList },
 }
 
 /// A change of the rules of a network.

@@ -6,6 +6,7 @@ use overlay_cluster::tables::names::RESTORING_PREFIX;
 use overlay_cluster::tables::names::{INSTRUMENTS_PREFIX, is_object_name};
 use overlay_cluster::tables::{Change, ChangeKind, TableEntry};
 use overlay_core::network::Network;
+use overlay_core::public_list::PublicList;
 use overlay_core::{Date, DateRange, PartitionId, Team};
 use xxhash_rust::xxh3::Xxh3;
 
@@ -17,6 +18,7 @@ const BATCH_CSV_BYTES: u64 = 4 << 30;
 /// The steps of a restore, in order. No reading is visible before the statuses of its site, whenever it is interrupted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Step {
+    PublicLists,
     SupportingTables,
     /// A write before this step would create new bindings for the device's keys.
     Instruments,
@@ -31,7 +33,9 @@ pub enum Step {
 impl Step {
     /// Returns the step that restores `table`.
     pub fn of(table: &Table) -> Step {
-        if table.is_supporting() {
+        if table.object::<PublicList>().is_some() {
+            Step::PublicLists
+        } else if table.is_supporting() {
             Step::SupportingTables
         } else if table.name.starts_with(INSTRUMENTS_PREFIX) {
             Step::Instruments

@@ -9,6 +9,7 @@ use overlay_cluster::tables::{ClosedLog, LostRows, Retention, Stamp, TableEntry,
 use overlay_cluster::tokens::AccessToken;
 use overlay_core::network::Network;
 use overlay_core::plural::plural;
+use overlay_core::public_list::PublicList;
 use overlay_core::{PartitionId, TableSchema, Team, supporting};
 use overlay_output::table::format_count;
 use serde::{Deserialize, Serialize};
@@ -120,11 +121,20 @@ impl Snapshot {
         Network::find(&stored, table).cloned().unwrap_or_else(|| Network::alone(table))
     }
 
-    /// Returns the names of the other tables that may make a site of the table `name` private.
+    /// Returns the public list that the network `name` had.
+    pub fn public_list(&self, name: &str) -> PublicList {
+        let table = self.tables.iter().find(|table| table.name.strip_prefix(PublicList::PREFIX) == Some(name));
+        table.and_then(Table::object).unwrap_or_default()
+    }
+
+    /// Returns the names of the entries that decide which sites of the network `name` are public.
     pub fn status_tables(&self, name: &str) -> Vec<String> {
-        let mut names = vec![supporting::SITE_EDITS.table_name(&self.network_name(name))];
-        let table = self.tables.iter().find(|table| table.name == name);
-        names.extend(table.and_then(|table| table.schema.sites_table()).map(str::to_owned));
+        let mut names = vec![supporting::SITE_EDITS.table_name(name), format!("{}{name}", PublicList::PREFIX)];
+        let network = self.network_of(name);
+        for table in self.tables.iter().filter(|table| network.contains(&table.name)) {
+            names.push(table.name.clone());
+            names.extend(table.schema.sites_table().map(str::to_owned));
+        }
         names
     }
 

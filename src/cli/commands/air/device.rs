@@ -69,7 +69,7 @@ pub struct AddArgs {
     /// The position of the site, in degrees north and east
     #[arg(long, value_name = "LAT,LON", allow_hyphen_values = true)]
     position: Option<String>,
-    /// The status of the site; only outdoor sites are published
+    /// The status of the site; only outdoor sites can be published
     #[arg(long, value_parser = STATUSES)]
     status: Option<String>,
     /// Take the sites from the messages, for a source that forwards many sensors; needs the role admin

@@ -30,6 +30,7 @@ const SITE_EXAMPLES: &str = "Examples:
   overlay site air                       # list the sites
   overlay site air s7 --name Library --position 42.1,-122.7
   overlay site air Library --status indoor
+  overlay site air --accept              # make the waiting sites public
   overlay site air s7 --name Freeway --position 42.3,-122.7 --from 2024-06-15";
 
 const NETWORK_EXAMPLES: &str = "Examples:
@@ -81,9 +82,10 @@ pub enum NetworkCommand {
     /// Serve a public map of a table's current air quality
     ///
     /// Visitors need no token, and see only the pollutants of this table. It needs the role caretaker or admin.
+    /// The first time, it shows the outdoor sites and accepts them. Later sites wait for `overlay site --accept`.
     #[command(after_help = PUBLISH_EXAMPLES)]
     Publish(publish::PublishArgs),
-    /// List sites, or edit the name, position or status of one
+    /// List or accept sites, or edit the name, position or status of one
     ///
     /// An edit is a row of the table TABLE_site_edits. It takes precedence over the readings and a declared table of sites.
     #[command(after_help = SITE_EXAMPLES)]

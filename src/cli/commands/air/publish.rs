@@ -3,17 +3,23 @@
 use std::time::Duration;
 
 use clap::Args;
+use overlay_air_quality::operations::site;
+use overlay_air_quality::operations::tables::network_name;
 use overlay_client::Client;
 use overlay_cluster::publications::{Publication, StreetMap};
 use overlay_config::tile_origin;
 use overlay_core::api::failure::Failure;
 use overlay_core::jurisdiction::Jurisdiction;
-use overlay_transport::objects::{ObjectRequest, RulesChoice};
+use overlay_core::time_zone::TimeZone;
+use overlay_transport::objects::{ListChange, ObjectRequest, RulesChoice};
 
 use super::network::choose;
+use super::session::Session;
+use super::site::{confirm_waiting, note_waiting};
 use crate::cli::arguments::GlobalArgs;
-use crate::cli::commands::{call_leader, console};
-use crate::cli::error::{CliError, Exit};
+use crate::cli::commands::table::fetch_entries;
+use crate::cli::commands::{call_leader, console, with_leader};
+use crate::cli::error::{CliError, Exit, to_cli_error};
 use crate::cli::target::Target;
 
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
@@ -95,8 +101,14 @@ fn parse_site_name(text: &str) -> Result<(String, String), &'static str> {
     Ok((id.to_owned(), name.trim().to_owned()))
 }
 
-/// Publishes a table, sets any jurisdiction, and returns all pages. Restores the page if the jurisdiction is refused.
-async fn publish(client: &Client, table: String, args: &PublishArgs) -> Result<Vec<Publication>, Failure> {
+/// Publishes a table, sets any jurisdiction, accepts sites, and returns all pages. Restores the page if the jurisdiction
+/// is refused.
+async fn publish(
+    client: &Client,
+    table: String,
+    site_ids: Vec<String>,
+    args: &PublishArgs,
+) -> Result<Vec<Publication>, Failure> {
     let before = client.manage_objects(&ObjectRequest::List).await?.publications;
     let previous = before.iter().find(|page| page.table == table).cloned();
     let page = args.apply(Publication::current_or_default(before, &table));
@@ -108,18 +120,41 @@ async fn publish(client: &Client, table: String, args: &PublishArgs) -> Result<V
         }
         return Err(failure);
     }
-    Ok(client.manage_objects(&ObjectRequest::List).await?.publications)
+    let last = if site_ids.is_empty() {
+        ObjectRequest::List
+    } else {
+        ObjectRequest::ChangePublicList { table, list: ListChange::Accept(site_ids) }
+    };
+    Ok(client.manage_objects(&last).await?.publications)
+}
+
+/// Returns the sites that publishing `table` accepts: those that wait, unless its public list has been started.
+async fn first_sites(client: &Client, table: &str) -> Result<Vec<String>, CliError> {
+    let pages = client.manage_objects(&ObjectRequest::List).await.map_err(to_cli_error(client))?.publications;
+    let cluster = Session { client, time_zone: TimeZone::default(), entries: fetch_entries(client).await? };
+    // The Leader explains what is wrong with a table, and the sites of a damaged one can be accepted later.
+    let sites = site::list(&cluster, table, None).await.unwrap_or_default();
+    let is_network = network_name(&cluster, table) == table;
+    if is_network && sites.iter().all(|site| !site.has_list) && pages.iter().all(|page| page.table != table) {
+        return confirm_waiting(&sites);
+    }
+    note_waiting(table, &sites);
+    Ok(Vec::new())
 }
 
 /// Runs `overlay publish`.
 pub fn run(global: &GlobalArgs, args: PublishArgs) -> Result<Exit, CliError> {
+    let site_ids = match &args.table {
+        Some(table) if !args.remove => with_leader(global, async |client| first_sites(client, table).await)?,
+        _ => Vec::new(),
+    };
     let (mut pages, status, uses_tls) = call_leader(global, async |client| {
         let pages = match args.table.clone() {
             None => client.manage_objects(&ObjectRequest::List).await?.publications,
             Some(table) if args.remove => {
                 client.manage_objects(&ObjectRequest::Unpublish { table }).await?.publications
             }
-            Some(table) => publish(client, table, &args).await?,
+            Some(table) => publish(client, table, site_ids, &args).await?,
         };
         Ok((pages, client.status(STATUS_TIMEOUT).await?, client.uses_tls()))
     })?;

@@ -13,6 +13,7 @@ use overlay_core::api::reason::Reason;
 use overlay_core::api::request::{QueryKind, QuerySpec};
 use overlay_core::network::Network;
 use overlay_core::time_zone::TimeZone;
+use overlay_transport::objects::{ListChange, ObjectRequest};
 use overlay_transport::services::TableEdit;
 
 use crate::cli::commands::table::{NamedEntries, find_entry};
@@ -87,6 +88,11 @@ impl Cluster for Session<'_> {
         Box::pin(
             async move { self.client.edit_table(&table, &TableEdit::Create(schema), new_change_id()?).await.map(drop) },
         )
+    }
+
+    fn accept(&self, table: String, site_ids: Vec<String>) -> BoxFuture<'_, Result<(), Failure>> {
+        let request = ObjectRequest::ChangePublicList { table, list: ListChange::Accept(site_ids) };
+        Box::pin(async move { self.client.manage_objects(&request).await.map(drop) })
     }
 }
 

@@ -3,11 +3,12 @@
 //! Each table is built under a staging name, and then renamed or merged into the table that has its name. Either is one
 //! change, so devices can write throughout. Every step can be repeated, which is how an interrupted restore continues.
 //! A table that cannot be merged keeps its staging name, so that later backups have its rows, and the others proceed,
-//! unless they need its statuses.
+//! except for a page that needs it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::{StreamExt, TryStreamExt, stream};
+use overlay_air_quality::reserved_names::has_views;
 use overlay_client::Client;
 use overlay_client::tables::new_change_id;
 use overlay_cluster::held::Held;
@@ -17,18 +18,19 @@ use overlay_cluster::tables::names::{INSTRUMENTS_PREFIX, is_object_name};
 use overlay_cluster::tables::networks::stored_network;
 use overlay_cluster::tables::objects::Object;
 use overlay_cluster::tables::{LostRows, Origin, TableEntry, TableVersion};
+use overlay_core::PartitionId;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::api::sql_state::SqlState;
 use overlay_core::network::{Network, Rules};
 use overlay_core::plural::plural;
-use overlay_core::{PartitionId, site_edits};
+use overlay_core::public_list::PublicList;
 use overlay_export::archive::Archive;
 use overlay_export::restore::{Batch, Relation, Step, batches, relation, source_digest, staging_name};
 use overlay_export::snapshot::{Snapshot, Table};
 use overlay_node::write::check_table_name;
 use overlay_transport::devices::DeviceRequest;
-use overlay_transport::objects::{ObjectRequest, RulesChange};
+use overlay_transport::objects::{ListChange, ObjectRequest, RulesChange};
 use overlay_transport::services::{TableEdit, TableWrite};
 
 use super::{CONCURRENT_COPIES, repair, report_omissions, take_over, tokens};
@@ -94,8 +96,11 @@ pub fn run(global: &GlobalArgs, arguments: &RestoreArgs) -> Result<Exit, CliErro
             None => None,
         };
         let mut selected_rules = Rules::default();
+        let mut selected_list = None;
         if let Some(name) = &arguments.table {
-            selected_rules = snapshot.network_of(name).rules;
+            let Network { name: network, rules, .. } = snapshot.network_of(name);
+            selected_rules = rules;
+            selected_list = Some(ListChange::Restore { saved: snapshot.public_list(&network), network });
             let new_name = arguments.new_name.as_ref().unwrap_or(name);
             if is_object_name(name) && new_name != name {
                 return Err(CliError::new(Exit::USAGE, format!("{name} is an alert or a public page; omit --as")));
@@ -141,11 +146,12 @@ pub fn run(global: &GlobalArgs, arguments: &RestoreArgs) -> Result<Exit, CliErro
         let before_tokens = snapshot.tables.partition_point(|table| Step::of(table) <= Step::Instruments);
         let (supporting, others) = snapshot.tables.split_at(before_tokens);
         let mut outcome = Outcome { is_complete: true, left_out: BTreeSet::new(), problems: BTreeMap::new() };
-        restore.restore_tables(&snapshot, supporting, &mut outcome).await?;
-        if let Some((name, new_name)) = arguments.table.as_ref().zip(arguments.new_name.as_ref()) {
-            // A site may have become private since the backup.
-            restore.share_edits(&restore.network_name(name), new_name).await.map_err(to_cli_error(client))?;
+        if let Some((name, list)) = selected.zip(selected_list)
+            && snapshot.tables.iter().any(|table| table.name == *name && has_views(&table.schema))
+        {
+            restore.change_list(name, list).await.map_err(to_cli_error(client))?;
         }
+        restore.restore_tables(&snapshot, supporting, &mut outcome).await?;
         // The tokens precede the readings, because a device does not repeat one that was rejected.
         if arguments.table.is_none() {
             outcome.is_complete &= tokens::restore(client, &archive, number, saved_tokens).await?;
@@ -297,7 +303,7 @@ impl<'a> Restore<'a> {
         let client = self.client;
         for table in tables {
             let obstacle = self.obstacle(table).map(str::to_owned);
-            if let Some(obstacle) = obstacle.or_else(|| self.missing_statuses(snapshot, table, outcome)) {
+            if let Some(obstacle) = obstacle.or_else(|| self.page_obstacle(snapshot, table, outcome)) {
                 outcome.problems.insert(table.name.clone(), obstacle);
                 continue;
             }
@@ -322,25 +328,24 @@ impl<'a> Restore<'a> {
         Ok(())
     }
 
-    /// Returns the reason and the remedy if restoring `table`, which may be a public page, could publish a private site.
-    fn missing_statuses(&self, snapshot: &Snapshot, table: &Table, outcome: &Outcome) -> Option<String> {
-        let page = table.object::<Publication>();
-        let readings = page.as_ref().map_or(&table.name, |page| &page.table);
-        let mut needed = snapshot.status_tables(readings);
-        if page.is_some() {
-            needed.push(readings.clone());
-        }
+    /// Returns the reason and the remedy if `table` is a public page that could show other sites than it did.
+    fn page_obstacle(&self, snapshot: &Snapshot, table: &Table, outcome: &Outcome) -> Option<String> {
+        let page: Publication = table.object().filter(|_| self.needs_rows(table))?;
+        let needed = snapshot.status_tables(&page.table);
         if let Some(failed) = needed.iter().find(|name| outcome.problems.contains_key(*name)) {
-            return Some(format!("it needs {failed}, which may make sites private; restore that first"));
+            return Some(format!("it needs {failed}, which decides about its sites; restore that first"));
         }
-        let omitted = needed.iter().find(|name| snapshot.omits(name))?;
-        let cause = format!("the snapshot lacks rows of {omitted}, which may make sites private");
-        let network = self.network_name(readings);
-        match (page.is_some(), self.existing.contains_key(&format!("{}{network}", Publication::PREFIX))) {
-            (true, false) => Some(format!("{cause}; check `overlay site {network}`, and publish it again")),
-            (false, true) => Some(format!("{cause}; first run `overlay publish {network} --remove`")),
-            _ => None,
+        if page.has_list {
+            return None;
         }
+        // The Leader would accept every outdoor site that it finds.
+        let differs = |name: &&String| {
+            let saved = snapshot.tables.iter().find(|table| table.name == **name);
+            let is_kept = |entry| saved.is_none_or(|saved| relation(saved, entry) != Relation::Restored);
+            snapshot.omits(name) || self.existing.get(*name).is_some_and(is_kept)
+        };
+        let other = needed.iter().filter(|name| !is_object_name(name)).find(differs)?;
+        Some(format!("it has no list of its sites, and {other} is not as it was; run `overlay publish {}`", page.table))
     }
 
     /// Returns the name of the network that `table` had in the cluster before this run.
@@ -359,21 +364,8 @@ impl<'a> Restore<'a> {
         self.client.manage_objects(&ObjectRequest::SetRules { table: name.to_owned(), rules }).await.map(drop)
     }
 
-    /// Makes the cluster's site edits of `network` apply to `table` too.
-    async fn share_edits(&self, network: &str, table: &str) -> Result<(), Failure> {
-        let source = site_edits::table_name(network);
-        let target = site_edits::table_name(&self.network_name(table));
-        if source == target {
-            return Ok(());
-        }
-        let entries = self.client.list_for_write().await?;
-        if rows_of(&entries, &source).is_none() {
-            return Ok(());
-        }
-        if rows_of(&entries, &target).is_none() {
-            self.edit(&target, TableEdit::Create(site_edits::table())).await?;
-        }
-        self.edit(&target, TableEdit::MergeEarlier(source)).await
+    async fn change_list(&self, table: &str, list: ListChange) -> Result<(), Failure> {
+        self.client.manage_objects(&ObjectRequest::ChangePublicList { table: table.to_owned(), list }).await.map(drop)
     }
 
     /// Returns whether the rows of `table` have yet to be added to the cluster.
@@ -422,7 +414,9 @@ impl<'a> Restore<'a> {
             let request = DeviceRequest::Record { table: owner.to_owned(), findings };
             return self.client.manage_objects(&ObjectRequest::Devices(request)).await.map(drop);
         }
-        self.share_edits(&snapshot.network_name(name), name).await?;
+        if let Some((network, saved)) = name.strip_prefix(PublicList::PREFIX).zip(table.object()) {
+            return self.change_list(network, ListChange::Restore { network: network.to_owned(), saved }).await;
+        }
         let staging = staging_name(table);
         let is_staged = self.existing.contains_key(&staging);
         if !self.needs_rows(table) {

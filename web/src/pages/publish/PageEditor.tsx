@@ -7,7 +7,7 @@ import { ActionDialog } from "../../ui/ActionDialog";
 import { Badge, Card, Notice, Pending } from "../../ui/content";
 import { Button, Checkbox, Select } from "../../ui/controls";
 import { FormError, Input, More, useSubmit } from "../../ui/form";
-import { siteLabel, type Site } from "../sensors/sites";
+import { accept, isWaiting, siteLabel, type Site } from "../sensors/sites";
 import { Preview, type PageSettings } from "./Preview";
 
 const OPENSTREETMAP = {
@@ -18,7 +18,18 @@ const GRIDS_M = [0, 100, 250, 500, 1000, 2000];
 
 type Stored = { is_published: boolean; settings: PageSettings };
 
-export function PageEditor({ table, sites, index }: { table: string; sites: Site[]; index: string }) {
+interface PageEditorProps {
+  table: string;
+  sites: Site[];
+  index: string;
+  /** Whether `sites` have arrived. */
+  isLoaded: boolean;
+  onAccept: () => void;
+}
+
+export function PageEditor({ table, sites, index, isLoaded, onAccept }: PageEditorProps) {
+  // The first publication accepts the sites that it has named.
+  const first = sites.filter((site) => !site.has_list && isWaiting(site));
   const path = `publish/${encodeURIComponent(table)}`;
   const initial = useRequest(path, (signal) => getJson<Stored>(path, signal));
   const [saved, setSaved] = useState<Stored>();
@@ -33,6 +44,10 @@ export function PageEditor({ table, sites, index }: { table: string; sites: Site
   const { submit, isBusy, error } = useSubmit(async () => {
     const body = JSON.stringify({ ...changes, embedders: changes.embedders?.filter(Boolean).map(withScheme) });
     await request("POST", path, { body });
+    if (first.length > 0) {
+      await accept(table, first);
+      onAccept();
+    }
     return reload("Saved the public page.");
   });
   async function unpublish() {
@@ -56,14 +71,14 @@ export function PageEditor({ table, sites, index }: { table: string; sites: Site
           )}
           <Fields {...{ settings, sites }} set={(change) => setChanges((changes) => ({ ...changes, ...change }))} />
           <p class="hint">
-            {isPublished
-              ? "Saving keeps the links to the page and its sensors."
-              : "Anyone who can reach this address will see the outdoor sites."}{" "}
-            Indoor and private sites are never shown.
+            {isPublished && "Saving keeps the links to the page and its sensors. "}
+            {first.length > 0
+              ? `These sites will be public: ${first.map(siteLabel).join(", ")}.`
+              : "Only accepted outdoor sites are shown."}
           </p>
           {error && <FormError error={error} />}
           <div class="row">
-            <Button kind="primary" disabled={isBusy || (isPublished && Object.keys(changes).length === 0)}>
+            <Button kind="primary" disabled={isBusy || (isPublished ? Object.keys(changes).length === 0 : !isLoaded)}>
               {isPublished ? "Save" : "Publish"}
             </Button>
             {isPublished && (
@@ -74,7 +89,7 @@ export function PageEditor({ table, sites, index }: { table: string; sites: Site
           </div>
         </form>
       </Card>
-      <Preview {...{ table, settings, index }} />
+      <Preview key={sites.filter((site) => site.is_public).length} {...{ table, settings, index }} />
       {isRemoving && (
         <ActionDialog
           title="Unpublish the page?"
@@ -158,7 +173,7 @@ function Fields({ settings, sites, set }: FieldsProps) {
 
 function PublicNames({ settings, sites, set }: FieldsProps) {
   const names = new Map(Object.entries(settings.site_names));
-  const listed = sites.filter((site) => site.is_public || names.has(site.site_id));
+  const listed = sites.filter((site) => site.is_public || isWaiting(site) || names.has(site.site_id));
   const [chosen, setChosen] = useState<string>();
   const id = chosen ?? listed[0]?.site_id;
   if (id === undefined) return null;

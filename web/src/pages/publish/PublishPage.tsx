@@ -1,7 +1,7 @@
 // The Publish page: chooses a network, and edits its public page or writes its report.
 
 import { Globe } from "lucide-preact";
-import { useRef } from "preact/hooks";
+import { useRef, useState } from "preact/hooks";
 import { mayTend } from "../../api/http";
 import { networksOf } from "../../api/networks";
 import { useTables } from "../../api/tables";
@@ -11,6 +11,7 @@ import { Empty, Pending } from "../../ui/content";
 import { OperatorHint, Segmented, Select } from "../../ui/controls";
 import { JurisdictionSelect } from "../../ui/JurisdictionSelect";
 import { loadSites } from "../sensors/sites";
+import { Waiting } from "../sensors/Waiting";
 import { PageEditor } from "./PageEditor";
 import "./publish.css";
 import { ReportForm } from "./ReportForm";
@@ -30,7 +31,9 @@ export function PublishPage() {
   const network =
     tables?.find(({ name }) => name === params.table)?.network ?? networks.find((it) => it.has_sensors) ?? networks[0];
   const table = network?.name;
-  const sites = useRequest(table ?? null, (signal) => loadSites(table!, signal));
+  const [acceptances, setAcceptances] = useState(0);
+  const sites = useRequest(table ?? null, (signal) => loadSites(table!, signal), acceptances);
+  const onAccept = () => setAcceptances(acceptances + 1);
   if (!tables) return <Pending request={request} what="the tables" />;
   if (!table) {
     return (
@@ -57,10 +60,11 @@ export function PublishPage() {
           <JurisdictionSelect network={network!} />
         </div>
       </section>
+      <Waiting {...props} onAccept={onAccept} />
       {tab === "report" && <ReportForm key={table} {...props} />}
       {tab === "page" &&
         (mayTend.value ? (
-          <PageEditor key={table} {...props} index={network!.index} />
+          <PageEditor key={table} {...props} index={network!.index} isLoaded={!!sites.data} onAccept={onAccept} />
         ) : (
           <OperatorHint action="edit the public page" />
         ))}

@@ -36,8 +36,8 @@ export function ReportForm({ table, sites }: { table: string; sites: Site[] }) {
     <Card title="Monthly or yearly report" class="report-form">
       <form class="body" onSubmit={submit}>
         <p class="hint">
-          The report is one file that you can send by e-mail. For a PDF, open it and print it. Indoor and private sites
-          are left out.
+          The report is one file that you can send by e-mail. For a PDF, open it and print it. Once the network has
+          public sites, it shows only those.
         </p>
         <Input label="Title" value={title} onChange={setTitle} required maxLength={200} />
         <div class="fields">

@@ -65,7 +65,7 @@ export function AddDevice({ kinds, names, sites, onAdd, onClose }: AddDeviceProp
     return `Added ${title.trim()}.`;
   }
   const statuses = [
-    ["", site ? "As before" : "Published, unless it reports “indoors”"] as const,
+    ["", site ? "As before" : "Outdoor, unless it reports “indoors”"] as const,
     ...rules.statuses.filter((it) => it.is_in_service).map(statusOption),
   ];
   return (
@@ -89,6 +89,11 @@ export function AddDevice({ kinds, names, sites, onAdd, onClose }: AddDeviceProp
       </div>
       {site && <p class="hint">A site has this name. The new device continues its readings.</p>}
       {!isGateway && <Select label="Status" value={status} options={statuses} onChange={setStatus} />}
+      <p class="hint">
+        {site?.listing === "listed" && status !== "private"
+          ? "This site is public, and so are the new readings."
+          : "Nothing of it is public until you accept the site, under Sites or Publish."}
+      </p>
       {hasPosition && <PositionField value={position} sites={sites} isRequired={false} onChange={setPosition} />}
       {kind.sends_position && <p class="hint">This sensor sends its own position.</p>}
       {isGateway && <p class="hint">Its sensors appear under Sites, where you can name and place them.</p>}

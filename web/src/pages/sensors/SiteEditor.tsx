@@ -9,7 +9,7 @@ import { ActionDialog } from "../../ui/ActionDialog";
 import { Segmented, Select } from "../../ui/controls";
 import { Input } from "../../ui/form";
 import { PositionField } from "./PositionField";
-import { siteLabel, statusOption, type Site } from "./sites";
+import { siteLabel, statusOf, statusOption, type Site } from "./sites";
 
 /** An absent field keeps its value. */
 interface Edit {
@@ -40,7 +40,7 @@ export function SiteEditor(props: {
     name: site.site_name ?? "",
     latitude: String(site.latitude ?? ""),
     longitude: String(site.longitude ?? ""),
-    status: site.site_status,
+    status: statusOf(site),
     from: "",
   });
   const set = (field: keyof Texts, text: string) => setTexts((texts) => ({ ...texts, [field]: text }));
@@ -102,7 +102,7 @@ function changes(site: Site, texts: Texts): Edit {
   const edit: Edit = {};
   const name = texts.name.trim();
   if (name !== "" && name !== site.site_name?.trim()) edit.name = name;
-  if (texts.status !== site.site_status) edit.status = texts.status;
+  if (texts.status !== statusOf(site)) edit.status = texts.status;
   const latitude = Number(texts.latitude);
   const longitude = Number(texts.longitude);
   if (texts.latitude !== "" && (latitude !== site.latitude || longitude !== site.longitude)) {

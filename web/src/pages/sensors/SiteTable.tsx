@@ -10,7 +10,8 @@ import { Badge, Card, Empty, Pending, ScrollTable } from "../../ui/content";
 import { Button, OperatorHint } from "../../ui/controls";
 import { RepairDialog } from "./RepairDialog";
 import { SiteEditor } from "./SiteEditor";
-import { loadSites, mapLink, siteLabel, type Site } from "./sites";
+import { isWaiting, loadSites, mapLink, siteLabel, statusOf, type Site } from "./sites";
+import { Waiting } from "./Waiting";
 
 /** Only this many rows are drawn, so that typing stays fast. The search covers all sites. */
 const LISTED_MAX = 200;
@@ -25,7 +26,7 @@ export function SiteTable({ table }: { table: string }) {
 
   const wanted = search.trim().toLowerCase();
   const matches = request.data?.filter((site) =>
-    `${siteLabel(site)} ${site.site_id} ${site.site_status}`.toLowerCase().includes(wanted),
+    `${siteLabel(site)} ${site.site_id} ${statusOf(site)} ${site.listing}`.toLowerCase().includes(wanted),
   );
   const shown = matches && matches.length > LISTED_MAX ? `first ${LISTED_MAX} of ` : "";
   const input = (
@@ -41,6 +42,7 @@ export function SiteTable({ table }: { table: string }) {
   const note = matches && shown + count(matches.length, "site") + loss;
   return (
     <Card title="Sites" note={note} actions={input} class="grow site-table">
+      <Waiting table={table} sites={request.data ?? []} onAccept={() => setEdits(edits + 1)} />
       {!matches ? (
         <Pending request={request} what="the sites" />
       ) : matches.length === 0 ? (
@@ -69,7 +71,8 @@ export function SiteTable({ table }: { table: string }) {
                 <a href={mapLink(table, site.site_id)}>{siteLabel(site)}</a>
               </th>
               <td>
-                <Badge tone={site.is_public ? "good" : "idle"} label={capitalize(site.site_status)} />
+                <Badge tone={site.is_public ? "good" : "idle"} label={capitalize(statusOf(site))} />
+                {site.has_list && isWaiting(site) && " waiting"}
               </td>
               <td>{site.latitude === null ? "None" : `${site.latitude}°, ${site.longitude}°`}</td>
               <td>{site.parameters.join(", ")}</td>

@@ -1,4 +1,4 @@
-// Loads, labels and retires the sites of a network. See docs/analyse/sites.md.
+// Loads, labels, accepts and retires the sites of a network. See docs/analyse/sites.md.
 
 import { change, read } from "../../api/networks";
 import type { SiteStatus } from "../../api/rules";
@@ -13,7 +13,11 @@ export interface Site {
   latitude: number | null;
   longitude: number | null;
   site_status: string;
+  /** Null for an indoor site that has been neither accepted nor private. */
+  listing: "listed" | "waiting" | "withdrawn" | null;
   is_public: boolean;
+  /** Whether the network's public list has been started. */
+  has_list: boolean;
   parameters: string[];
   first_utc: string | null;
   last_seen: string | null;
@@ -40,9 +44,24 @@ export function mapLink(table: string, id: string, parameter?: string): string {
 }
 
 export function statusOption({ name, is_public, is_ambient, is_in_service }: SiteStatus) {
-  const effects = [is_public ? "published" : "not published"];
+  const effects = [is_public ? "can be published" : "not published"];
   if (!is_ambient) effects.push(is_in_service ? "no AQI alerts" : "no alerts");
   return [name, `${capitalize(name)}: ${effects.join(", ")}`] as const;
+}
+
+/** Returns the status of a site. A withdrawn one stays private even if no row says so any more. */
+export function statusOf({ site_status, listing }: Site): string {
+  return site_status === "outdoor" && listing === "withdrawn" ? "private" : site_status;
+}
+
+export function isWaiting(site: Site): boolean {
+  return site.listing === "waiting";
+}
+
+/** Puts sites on the public list. */
+export function accept(table: string, sites: Site[]) {
+  const ids = sites.map((site) => site.site_id);
+  return change("accept-sites", table, ids);
 }
 
 /** Retires a site from now on, so that its past stays in the reports. */

@@ -6,6 +6,10 @@ use overlay_air_rules::names::unit_symbol;
 pub(super) const STALE_NOTICE: &str =
     "The server could not confirm that it has the latest readings, so some may be missing.";
 
+/// The caveat of a report that is not limited to the public list.
+pub(super) const INTERNAL_NOTICE: &str =
+    "This report is not meant for the public, because it includes sites that are not published.";
+
 /// Returns the usual spelling of a unit of the views.
 pub fn unit_label(unit: &str) -> &str {
     if unit.is_empty() { "(unit unknown)" } else { unit_symbol(unit) }

@@ -10,7 +10,7 @@ use overlay_core::plural::{agree, plural};
 use overlay_output::html::chart::{Axis, Chart, Mark, Series};
 use overlay_output::html::page::{document, table};
 
-use super::labels::{STALE_NOTICE, minute, unit_label};
+use super::labels::{INTERNAL_NOTICE, STALE_NOTICE, minute, unit_label};
 use super::monthly_quality::{self, amount, number};
 use crate::operations::report::{Day, Exceedance, Report, weekday};
 
@@ -22,6 +22,9 @@ const WEEKDAYS: [&str; 7] = ["Monday", "Tuesday", "Wednesday", "Thursday", "Frid
 /// Returns the caveats of a report. `is_stale` says that it may lack the latest writes.
 pub fn notices(report: &Report, is_stale: bool) -> Vec<&'static str> {
     let mut notices = Vec::new();
+    if report.is_internal {
+        notices.push(INTERNAL_NOTICE);
+    }
     if report.is_wide {
         notices.push(
             "The sites are far apart, so their median says little about any one place. No health advice is given.",

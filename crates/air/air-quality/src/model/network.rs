@@ -7,6 +7,7 @@ use overlay_air_rules::source::is_agency;
 use overlay_core::api::sql_state::SqlError;
 use overlay_core::declaration::Term;
 use overlay_core::jurisdiction::Jurisdiction;
+use overlay_core::public_list::PublicList;
 use overlay_core::site_edits;
 use overlay_core::supporting::{self, SupportingKind};
 use overlay_planner::tables::query_tables::{QueryTable, QueryTables};
@@ -38,7 +39,7 @@ impl<'a> PinnedNetwork<'a> {
     /// Finds the tables that the views named after `table` read. Those of an added table have only its own readings.
     ///
     /// # Errors
-    /// Fails if a table is missing or unsuitable. Ignoring it could omit readings, or publish a private site.
+    /// Fails if a table is missing or unsuitable. Ignoring it could omit readings, or misplace a site.
     pub fn of(table: &'a QueryTable, tables: &'a QueryTables) -> Result<PinnedNetwork<'a>, SqlError> {
         let own_name = table.name.split_once('@').map_or(&*table.name, |(name, _)| name);
         let names = match &table.table.pinned().network {
@@ -76,6 +77,12 @@ impl<'a> PinnedNetwork<'a> {
     /// Returns the jurisdiction whose rules apply.
     pub fn jurisdiction(&self) -> Jurisdiction {
         self.members[0].table.table.pinned().jurisdiction()
+    }
+
+    /// Returns the public list, if one is stored.
+    pub fn public_list(&self) -> Option<&'a PublicList> {
+        let first: &'a QueryTable = self.members[0].table;
+        first.table.pinned().public_list.as_deref()
     }
 
     /// Returns the user's own limits as CSV, which is empty if there are none.

@@ -6,7 +6,7 @@
 //! has the property. Rows are ordered by:
 //!
 //! 1. their start;
-//! 2. the declared table before the edits, and the edits by the time at which they were made;
+//! 2. the declared table before the edits, and the edits by their version;
 //! 3. status, position and name, so that contradictory rows give a stable result, and never publish a private site.
 //!
 //! Where no row has a property, a reading keeps its own.
@@ -35,7 +35,7 @@ pub struct SiteTable {
     pub id: String,
     pub start: Option<ColumnDef>,
     pub properties: Properties,
-    /// The column with the time of an edit. Only the table of edits has it.
+    /// The column with the version of an edit. Only the table of edits has it.
     pub edited: Option<String>,
     /// The time zone of a date in a row without a position.
     pub time_zone: String,

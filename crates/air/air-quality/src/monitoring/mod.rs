@@ -306,10 +306,22 @@ pub fn retain_firing(rule: &AlertRule, rows: &mut Vec<Row>, firing: &[Instance])
     });
 }
 
+/// The reader of a public page.
+#[derive(Clone, Copy)]
+pub enum Audience {
+    Visitor,
+    /// Sees a preview, which includes the sites that the first publication would accept.
+    Operator,
+}
+
 /// Selects the public sites that have a position and a pollutant in the last week, in order, for [`public_sites::read`].
 ///
 /// A site has a row for each of its present [`pollutants`], or one without a `parameter`.
-pub fn public_sites(table: &str, index: AirIndex) -> String {
+pub fn public_sites(table: &str, index: AirIndex, audience: Audience) -> String {
+    let is_shown = match audience {
+        Audience::Visitor => "is_public",
+        Audience::Operator => "(is_public OR (listing = 'waiting' AND NOT has_list AND site.site_status = 'outdoor'))",
+    };
     format!(
         "SELECT site.site_id, site.site_name, site.latitude, site.longitude, time_zone,
             to_unixtime(last_seen) * 1000 AS last_seen_ms, parameter, unit, to_unixtime(air.last_utc) * 1000 AS last_ms,
@@ -317,7 +329,7 @@ pub fn public_sites(table: &str, index: AirIndex) -> String {
             value, status, calibration, aqi, category, is_stale, ({is_public_hour}) IS TRUE AS is_public_hour
         FROM {sites}(hours => {HISTORY_HOURS}) AS site
             LEFT JOIN {current}(index => {name}) AS air ON air.site_id::text = site.site_id::text
-        WHERE is_public AND abs(site.latitude) <= 90 AND abs(site.longitude) <= 180 AND last_seen IS NOT NULL
+        WHERE {is_shown} AND abs(site.latitude) <= 90 AND abs(site.longitude) <= 180 AND last_seen IS NOT NULL
             AND parameters::text ~ '(^|,)({pollutants})(,|$)'
         ORDER BY 1",
         is_public_hour = has_status("air.site_status", SiteStatus::is_public),
@@ -328,18 +340,24 @@ pub fn public_sites(table: &str, index: AirIndex) -> String {
     )
 }
 
-/// Selects the usable hours of the last `days` in which a site was outdoors, in no order. The site may be private now.
+/// Selects the usable hours of the last `days` in which a site was outdoors, in no order. The site may not be public.
 ///
 /// The columns are `site_id`, `parameter`, `unit`, `time` in Unix milliseconds, `value`, its `aqi` by `index` and its
 /// `us_aqi`, `value_low`, `value_high`, `calibration`, `is_agency`, and the exact `latitude` and `longitude`.
 pub fn public_hours(table: &str, index: AirIndex, days: u32) -> String {
+    // The page knows the sources of a site only for its week, and an earlier one may not be published.
+    let mut is_listed = "true".to_owned();
+    if days * 24 > HISTORY_HOURS {
+        let states = format!("{}(hours => {})", view(table, "site_states"), days * 24);
+        is_listed = format!("site_id::text IN (SELECT site_id FROM {states} WHERE listing = 'listed')");
+    }
     format!(
         "SELECT site_id, parameter, unit, to_unixtime(utc) * 1000 AS time, round(value, 3) AS value,
             hourly_index({name}, parameter, value, unit) AS aqi, hourly_index('us', parameter, value, unit) AS us_aqi,
             round(value_low, 3) AS value_low, round(value_high, 3) AS value_high, calibration, is_agency, latitude, longitude
         FROM {checked}
         WHERE {is_pollutant} AND utc BETWEEN now() - INTERVAL '{days} days' AND now()
-            AND value IS NOT NULL AND {is_public_hour}",
+            AND value IS NOT NULL AND {is_public_hour} AND {is_listed}",
         is_public_hour = has_status("site_status", SiteStatus::is_public),
         name = literal(index.scale().name),
         checked = view(table, "checked"),

@@ -33,6 +33,9 @@ pub trait Cluster: Sync {
 
     /// Creates an empty table.
     fn create(&self, table: String, schema: TableSchema) -> BoxFuture<'_, Result<(), Failure>>;
+
+    /// Puts sites on the public list of a table's network, without any check of the sites.
+    fn accept(&self, table: String, site_ids: Vec<String>) -> BoxFuture<'_, Result<(), Failure>>;
 }
 
 impl dyn Cluster + '_ {

@@ -110,7 +110,7 @@ impl Options {
             is_end_stamped: self.is_end_stamped,
             interval_s: self.interval_s,
             is_checked: self.is_checked,
-            site_status: self.site_status.or_else(|| find(sites?, SITE_STATUS_NAMES)),
+            site_status: self.site_status.or_else(|| find(sites?, "sitestatus status")),
             removed: Default::default(),
         };
         if declaration.site.column().is_none()

@@ -54,6 +54,8 @@ pub enum OperationError {
     Position(#[from] PositionError),
     #[error("the status must be one of {}, not {status:.64}", .known.join(", "))]
     UnknownStatus { status: String, known: &'static [&'static str] },
+    #[error("site {0:?} is private, so it was not accepted; first give it the status outdoor")]
+    PrivateSite(String),
     #[error("{0} has {max} rows, which is the limit; delete some", max = site_edits::ROWS_MAX)]
     TooManyEdits(String),
     #[error("site {site:?} has no such edit in {table}")]
@@ -203,10 +205,12 @@ impl OperationError {
                 text
             }
             Self::NoOutdoorSites { parameter, month, .. } => {
-                format!("no public outdoor site measured {parameter} in {month}; check the statuses of the sites")
+                format!(
+                    "no public outdoor site measured {parameter} in {month}; accept the sites, and check their statuses"
+                )
             }
             Self::NoOutdoorYear { year, .. } => {
-                format!("no site was public and outdoor throughout {year}; check the statuses of the sites")
+                format!("no site was public and outdoor throughout {year}; accept the sites, and check their statuses")
             }
             _ => return self.into(),
         };
@@ -225,7 +229,7 @@ impl From<OperationError> for Failure {
 }
 
 /// Joins the first [`NAMED_MAX`] words, and counts the others.
-pub(super) fn enumerate(words: &[String]) -> String {
+pub fn enumerate(words: &[String]) -> String {
     if words.len() > NAMED_MAX {
         format!("{} and {} more", words[..NAMED_MAX].join(", "), words.len() - NAMED_MAX)
     } else {

@@ -2,7 +2,10 @@
 //!
 //! The sites belong to a network. Any of its tables stands for it.
 
+use std::collections::BTreeMap;
+
 use overlay_cluster::tables::{TableEntry, TableVersion};
+use overlay_core::api::reason::Reason;
 use overlay_core::quote::{identifier, literal};
 use overlay_core::site_edits::{self, ROWS_MAX};
 use overlay_core::supporting::SITE_EDITS;
@@ -11,10 +14,11 @@ use serde::{Deserialize, Deserializer, Serialize};
 use super::cluster::Cluster;
 use super::error::{OperationError, PositionError, Result, enumerate};
 use super::tables::{SupportingTable, Tables};
+use crate::model::site_tables::OUTDOOR;
 pub use crate::model::site_tables::STATUSES;
 
 /// The present state of a site. Times are in RFC 3339.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Site {
     pub site_id: String,
     pub site_name: Option<String>,
@@ -22,7 +26,14 @@ pub struct Site {
     pub latitude: Option<f64>,
     pub longitude: Option<f64>,
     pub site_status: String,
+    /// `None` for an indoor site that has been neither accepted nor private.
+    pub listing: Option<Listing>,
+    /// Whether the site is listed and outdoor.
     pub is_public: bool,
+    /// Whether its last status other than indoor and retired is private.
+    pub is_private: bool,
+    /// Whether the network's public list has been started.
+    pub has_list: bool,
     /// The parameters that have valid readings.
     #[serde(default, deserialize_with = "split_at_commas")]
     pub parameters: Vec<String>,
@@ -33,6 +44,28 @@ pub struct Site {
     /// Whether the network has lost readings, which may have had other sites, times or properties.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_partial: bool,
+}
+
+/// The place of a site on the public list of its network.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Listing {
+    /// Someone has accepted the site, or its source publishes it.
+    Listed,
+    Waiting,
+    /// The site is private, or has not been accepted since it was.
+    Withdrawn,
+}
+
+impl Listing {
+    /// Returns the word in the column `listing`.
+    pub fn name(self) -> &'static str {
+        match self {
+            Listing::Listed => "listed",
+            Listing::Waiting => "waiting",
+            Listing::Withdrawn => "withdrawn",
+        }
+    }
 }
 
 fn split_at_commas<'de, D: Deserializer<'de>>(text: D) -> Result<Vec<String>, D::Error> {
@@ -60,16 +93,27 @@ impl Edit {
         self.name.is_none() && self.position.is_none() && self.status.is_none()
     }
 
-    /// Stores the edit.
+    /// Stores the edit. The status outdoor puts a withdrawn site back on the public list, if the caller may accept sites.
     ///
     /// # Errors
     /// Fails if the edit is invalid, or if the network has no views or already has [`ROWS_MAX`] edits.
     pub async fn store(&self, cluster: &dyn Cluster, table: &str) -> Result<()> {
         Tables::find(cluster, table)?;
-        self.store_in_advance(cluster, table).await
+        self.store_in_advance(cluster, table).await?;
+        if self.status.as_deref() != Some(OUTDOOR) {
+            return Ok(());
+        }
+        let sites = list(cluster, table, Some(&self.site_id)).await?;
+        if sites.iter().any(|site| site.listing == Some(Listing::Withdrawn) && !site.is_private)
+            && let Err(failure) = cluster.accept(table.to_owned(), vec![self.site_id.clone()]).await
+            && failure.reason != Some(Reason::Forbidden)
+        {
+            return Err(failure.into());
+        }
+        Ok(())
     }
 
-    /// Acts as [`Edit::store`], but also if a device has yet to create or declare the table.
+    /// Stores the edit, even if a device has yet to create or declare the table. It accepts no site.
     pub async fn store_in_advance(&self, cluster: &dyn Cluster, table: &str) -> Result<()> {
         self.check()?;
         let edits = SupportingTable::find(cluster, table, SITE_EDITS)?;
@@ -96,8 +140,8 @@ impl Edit {
         let [north, east] = [0, 1].map(|axis| self.position.map(|position| position[axis].to_string()));
         let values = [from, self.name.clone(), north, east, self.status.clone()];
         let values = values.map(|value| value.as_deref().map_or("NULL".to_owned(), literal)).join(", ");
-        let columns = "site_id, from_utc, site_name, latitude, longitude, site_status, edited_utc";
-        Ok(cluster.execute(format!("INSERT INTO {name} ({columns}) VALUES ({site}, {values}, now())")).await?)
+        let columns = "site_id, from_utc, site_name, latitude, longitude, site_status";
+        Ok(cluster.execute(format!("INSERT INTO {name} ({columns}) VALUES ({site}, {values})")).await?)
     }
 
     fn check(&self) -> Result<()> {
@@ -111,6 +155,23 @@ impl Edit {
             _ => Ok(()),
         }
     }
+}
+
+/// Puts the sites with these IDs on the public list, or none of them.
+///
+/// # Errors
+/// Fails if one is unknown or private, or if the list would be too long.
+pub async fn accept(cluster: &dyn Cluster, table: &str, ids: Vec<String>) -> Result<()> {
+    let sites = list(cluster, table, None).await?;
+    let is_private = BTreeMap::from_iter(sites.iter().map(|site| (&site.site_id, site.is_private)));
+    for id in &ids {
+        match is_private.get(id) {
+            None => return Err(OperationError::UnknownSite { table: table.to_owned(), site: id.clone() }),
+            Some(true) => return Err(OperationError::PrivateSite(id.clone())),
+            Some(false) => {}
+        }
+    }
+    Ok(cluster.accept(table.to_owned(), ids).await?)
 }
 
 /// Removes the edits of the site with the ID `site`, or only those that start at `from`. Returns their number.
@@ -145,8 +206,8 @@ pub async fn reset(cluster: &dyn Cluster, table: &str, site: &str, from: Option<
 /// # Errors
 /// Fails if the network has no views.
 pub async fn list(cluster: &dyn Cluster, table: &str, site: Option<&str>) -> Result<Vec<Site>> {
-    let columns =
-        "site_id, site_name, latitude, longitude, site_status, is_public, since_utc, first_utc, last_seen, parameters";
+    let columns = "site_id, site_name, latitude, longitude, site_status, listing, is_public, is_private, has_list, \
+        since_utc, first_utc, last_seen, parameters";
     let condition = site.map_or("true".to_owned(), |site| format!("site_id = {}", literal(site)));
     let (mut sites, loss) = cluster.surviving_rows::<Site>(state_queries(cluster, table, columns, &condition)?).await?;
     sites.iter_mut().for_each(|site| site.is_partial = loss.is_some());

@@ -97,11 +97,6 @@ impl<'a> Tables<'a> {
         self.has_hidden_members || self.members.iter().any(Member::may_have_monitors)
     }
 
-    /// Returns whether any reading may state the status of its site.
-    pub fn readings_have_status(&self) -> bool {
-        self.has_hidden_members || self.members.iter().any(|member| member.layout.properties.status.is_some())
-    }
-
     /// Returns whether any table computes a parameter by an expression.
     pub fn computes(&self, parameter: &str) -> bool {
         self.values().any(|value| value.parameter() == Some(parameter) && value.definition.expression.is_some())

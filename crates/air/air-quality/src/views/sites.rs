@@ -2,14 +2,17 @@
 //! present state of each site. Pages, alerts, commands and the console all read the latter, so they cannot disagree.
 //!
 //! A site has the properties that its edits and tables of sites give it, or else the latest that its readings state.
+//! Its `listing` is `listed`, `waiting` or `withdrawn`, or NULL for an indoor site without a decision.
 
 use overlay_air_rules::site_status::SiteStatus;
+use overlay_air_rules::source::published_sources;
 use overlay_core::api::sql_state::SqlError;
-use overlay_core::quote::identifier;
+use overlay_core::public_list::PublicList;
+use overlay_core::quote::{identifier, literal};
 use overlay_planner::tables::provider::SKIP_LOST;
 use overlay_planner::tables::query_tables::QueryTable;
 
-use crate::model::layout::{AIRNOW, DECLARED_SOURCE};
+use crate::model::layout::{AIRNOW, DECLARED_SOURCE, Source};
 use crate::model::network::PinnedNetwork;
 use crate::model::site_columns::SiteColumns;
 use crate::model::site_tables::{OUTDOOR, PRIVATE, SiteTable, has_status, present, status_rank};
@@ -25,6 +28,7 @@ pub struct Sites<'a> {
     tables: Vec<SqlLayout<'a>>,
     described: Vec<SiteTable>,
     flags: Option<&'a QueryTable>,
+    list: Option<&'a PublicList>,
     is_partial: bool,
     /// Limits the readings to the last hours, apart from earlier ones that may still give a site its status.
     hours: Option<i64>,
@@ -38,6 +42,7 @@ impl<'a> Sites<'a> {
     /// Prepares the queries over the last `hours`, or over all readings.
     pub fn new(network: PinnedNetwork<'a>, hours: Option<i64>) -> Result<Sites<'a>, SqlError> {
         let described = network.site_tables();
+        let list = network.public_list();
         let has_lost_rows = network.members.iter().any(|member| !member.table.table.pinned().lost.is_empty());
         let mut tables = Vec::new();
         for member in network.members {
@@ -47,6 +52,7 @@ impl<'a> Sites<'a> {
             tables,
             described,
             flags: network.flags,
+            list,
             is_partial: network.is_partial,
             hours,
             has_lost_rows,
@@ -74,23 +80,55 @@ impl<'a> Sites<'a> {
     pub fn states(mut self, skips_lost: bool) -> String {
         self.skips_lost = skips_lost;
         let (properties, join) = self.properties(if self.is_partial || self.hours.is_some() { "LEFT" } else { "FULL" });
-        let [id, since_utc] = match self.described.is_empty() {
-            true => ["id::text", "to_timestamp_seconds(NULL::bigint)"],
-            false => ["coalesce(id::text, site_id)", "since_utc"],
+        let [id, since_utc, stays_private] = match self.described.is_empty() {
+            true => ["id::text", "to_timestamp_seconds(NULL::bigint)", "false"],
+            false => ["coalesce(id::text, site_id)", "since_utc", "stays_private"],
         };
+        let properties = format!(
+            "SELECT {id} AS site_id, {properties}, parameters, first_utc, last_utc, last_seen, {since_utc} AS since_utc,
+                (to_unixtime(last_utc) - to_unixtime(first_utc)) * (regexp_count(parameters::text, ',') + 1)
+                    / nullif(readings + flagged, 0) AS interval_s,
+                {stays_private} IS TRUE AS stays_private, is_published_by_source
+            FROM ({}) AS measured {join}",
+            self.measured("")
+        );
+        let is_private = format!("site_status = '{PRIVATE}' OR stays_private");
+        let unlisted = PublicList::default();
+        let list = self.list.unwrap_or(&unlisted);
         // Beside a `*`, an alias has a temporary name until the end of its subquery.
         format!(
-            "SELECT * FROM (SELECT *, {} AS is_public, {} AS is_ambient, {} AS is_in_service FROM (
-                SELECT {id} AS site_id, {properties}, parameters, first_utc, last_utc, last_seen, {since_utc} AS since_utc,
-                    (to_unixtime(last_utc) - to_unixtime(first_utc)) * (regexp_count(parameters::text, ',') + 1)
-                        / nullif(readings + flagged, 0) AS interval_s
-                FROM ({}) AS measured {join}
-            ) AS properties) AS states",
-            has_status("site_status", SiteStatus::is_public),
-            has_status("site_status", SiteStatus::is_ambient),
-            has_status("site_status", SiteStatus::is_in_service),
-            self.measured("")
+            "SELECT * FROM (
+                SELECT *, ({is_outdoor} AND listing = 'listed') IS TRUE AS is_public, {is_ambient} AS is_ambient,
+                    {is_in_service} AS is_in_service, {is_private} AS is_private, {has_list} AS has_list
+                FROM (SELECT * FROM (
+                    SELECT *, CASE WHEN {is_private} OR {is_withdrawn} THEN 'withdrawn'
+                        WHEN is_published_by_source OR {is_accepted} THEN 'listed'
+                        WHEN site_status <> 'indoor' THEN 'waiting' END AS listing
+                    FROM ({properties}) AS properties
+                ) AS decided) AS listings
+            ) AS states",
+            is_outdoor = has_status("site_status", SiteStatus::is_public),
+            is_ambient = has_status("site_status", SiteStatus::is_ambient),
+            is_in_service = has_status("site_status", SiteStatus::is_in_service),
+            has_list = list.is_started,
+            is_withdrawn = is_one_of("site_id", list.withdrawn()),
+            is_accepted = is_one_of("site_id", list.accepted.iter().map(String::as_str)),
         )
+    }
+
+    /// Returns the condition that a `source` shows all its sites to the public itself.
+    fn is_published_by_source(&self) -> String {
+        // A declared table that was added to the network gives its readings its own name.
+        let mut names = Vec::new();
+        for SqlLayout { layout, .. } in &self.tables {
+            if let Source::Named { name, .. } = &layout.source
+                && layout.schema.declaration.is_some()
+            {
+                names.push(name.as_str());
+            }
+        }
+        let is_declared = is_one_of("source::text", names.into_iter());
+        format!("source::text ~ {} AND NOT {is_declared}", literal(&published_sources()))
     }
 
     /// Returns the query of `NAME_site_details`, which has only what edits and tables of sites state.
@@ -136,11 +174,13 @@ impl<'a> Sites<'a> {
                 last_value(time_zone ORDER BY {latest}) AS time_zone, max(status) AS status,
                 string_agg(DISTINCT measured, ',' ORDER BY measured) AS parameters,
                 min(first_utc) AS first_utc, max(last_utc) AS last_utc, sum(readings)::bigint AS readings,
-                sum(flagged)::bigint AS flagged, max(last_seen) AS last_seen
+                sum(flagged)::bigint AS flagged, max(last_seen) AS last_seen,
+                bool_and(({is_published}) IS TRUE) AS is_published_by_source
             FROM (
                 SELECT *, CASE WHEN {unflagged} > 0 THEN parameter END AS measured, {status} AS status FROM ({parts}) AS series
             ) AS series
             WHERE parameter IS NOT NULL GROUP BY {keys}site_id",
+            is_published = self.is_published_by_source(),
             status = self.stated_status(),
             parts = parts.join(" UNION ALL "),
         )
@@ -258,6 +298,12 @@ impl<'a> Sites<'a> {
             is_flagged(&flags.name, flags.schema()),
         )
     }
+}
+
+/// Returns the condition that the SQL `text` is one of `values`.
+fn is_one_of<'a>(text: &str, values: impl Iterator<Item = &'a str>) -> String {
+    let literals = Vec::from_iter(values.map(literal));
+    if literals.is_empty() { "false".to_owned() } else { format!("({text} IN ({}))", literals.join(", ")) }
 }
 
 /// Returns the condition that `time` is not in the future, except by the lead that a working clock may have.

@@ -111,7 +111,7 @@ pub struct CoverageSummary {
 pub const LOST_CODE: &str = "LOST";
 
 impl CoverageSummary {
-    /// Returns whether every gap has the [`LOST_CODE`], so that the result lacks no row that makes a site private.
+    /// Returns whether every gap has the [`LOST_CODE`], so that the result lacks no row that describes a site.
     pub fn lacks_only_lost_rows(&self) -> bool {
         self.gaps.iter().all(|gap| gap.code == LOST_CODE)
     }

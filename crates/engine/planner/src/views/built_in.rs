@@ -76,7 +76,7 @@ pub(crate) async fn create(
     }
     let mut created = Vec::new();
     for (name, (view, table, arguments)) in finder.found {
-        if is_explain && table.table.pinned().is_hidden() {
+        if is_explain && has_hidden_owner(table, tables) {
             return Err(explain_denied());
         }
         let definition = (view.define)(table, tables, &with_time(&arguments, session)).map_err(PlanError::Invalid)?;
@@ -103,6 +103,13 @@ pub(crate) async fn create(
         created.push((name, provider));
     }
     Ok(created)
+}
+
+/// Returns whether a table or the first table of its network is hidden. The plan of a view can list the sites of both.
+fn has_hidden_owner(table: &QueryTable, tables: &QueryTables) -> bool {
+    let pinned = table.table.pinned();
+    let Some(network) = &pinned.network else { return pinned.is_hidden() };
+    pinned.is_hidden() || tables.hidden().iter().any(|hidden| *hidden.name == *network.name)
 }
 
 /// Defines the views of an earlier plan for another query, and returns those that the plan scans. Returns `None` if the

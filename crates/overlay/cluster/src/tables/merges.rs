@@ -7,14 +7,14 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use overlay_core::TableSchema;
 use overlay_core::row_counts::RowCounts;
 use overlay_core::supporting::MOVING_KINDS;
-use overlay_core::{TableSchema, site_edits};
 
 use super::catalog::{Proposal, TableCatalog};
 use super::entry::TableEntry;
 use super::history::{Change, ChangeKind, History, TruncationReason};
-use super::names::{NETWORK_PREFIX, PUBLICATION_PREFIX, is_object_name};
+use super::names::{NETWORK_PREFIX, PUBLIC_LIST_PREFIX, PUBLICATION_PREFIX, is_object_name};
 use super::receipt::{ChangeSummary, Receipt};
 use super::successor::Author;
 use super::version::{TablePartition, TableVersion};
@@ -175,8 +175,8 @@ impl Change {
         let has_effect =
             self.before.as_ref().is_some_and(|it| it.schema.is_some() || it.removed.len() + it.added.len() > 0);
         // An undo would also drop what the stricter side has hidden.
-        let is_about_privacy = name.ends_with(site_edits::SUFFIX)
-            || [PUBLICATION_PREFIX, NETWORK_PREFIX].iter().any(|it| name.starts_with(it));
+        let is_about_privacy =
+            [PUBLICATION_PREFIX, PUBLIC_LIST_PREFIX, NETWORK_PREFIX].iter().any(|it| name.starts_with(it));
         if is_about_privacy || !has_effect {
             return "Make that change again if you still want it.".to_owned();
         }

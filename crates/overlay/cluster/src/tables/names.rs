@@ -3,6 +3,7 @@
 pub(crate) const ALERT_PREFIX: &str = "overlay_alert_";
 pub(crate) const JOB_PREFIX: &str = "overlay_job_";
 pub(crate) const PUBLICATION_PREFIX: &str = "overlay_public_";
+pub(crate) const PUBLIC_LIST_PREFIX: &str = "overlay_list_";
 pub(crate) const NETWORK_PREFIX: &str = "overlay_network_";
 pub(crate) const SUBSCRIPTION_PREFIX: &str = "overlay_broker_";
 pub(crate) const NOTIFICATION_PREFIX: &str = "overlay_notify_";
@@ -21,6 +22,7 @@ pub fn is_object_name(name: &str) -> bool {
         ALERT_PREFIX,
         JOB_PREFIX,
         PUBLICATION_PREFIX,
+        PUBLIC_LIST_PREFIX,
         NETWORK_PREFIX,
         SUBSCRIPTION_PREFIX,
         NOTIFICATION_PREFIX,

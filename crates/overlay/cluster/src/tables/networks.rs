@@ -6,13 +6,14 @@ use std::sync::Arc;
 
 use overlay_core::air_index::AirIndex;
 use overlay_core::network::{ADDED_TABLES_MAX, Network};
+use overlay_core::public_list::PublicList;
 use overlay_core::supporting;
 use serde_json::json;
 
 use super::catalog::{Proposal, TableCatalog};
 use super::entry::TableEntry;
 use super::error::{NAME_BYTES_MAX, NetworkError, TableError};
-use super::names::{NETWORK_PREFIX, PUBLICATION_PREFIX};
+use super::names::{NETWORK_PREFIX, PUBLIC_LIST_PREFIX, PUBLICATION_PREFIX};
 use super::objects::document;
 use super::successor::Author;
 use crate::publications::Publication;
@@ -41,11 +42,12 @@ impl Publication {
     }
 
     /// Returns everything in the catalog that decides which sites the page shows: the network's tables and declarations, and
-    /// the versions of its sites, flags and calibrations. Rows in a write-ahead log change it only once they are flushed.
+    /// the versions of its list, sites, flags and calibrations. Rows in a write-ahead log change it only once they are flushed.
     pub fn inputs(&self, catalog: &TableCatalog) -> String {
         let network = catalog.network_name(&self.table);
         let mut inputs = Vec::new();
         let mut names = Vec::from(supporting::KINDS.map(|kind| kind.table_name(&network)));
+        names.push(format!("{PUBLIC_LIST_PREFIX}{network}"));
         for name in catalog.network_of(&self.table).tables() {
             let schema = catalog.current_version(name).map(|version| &version.schema);
             inputs.push(json!((name, schema.map(|schema| &schema.declaration))));
@@ -104,6 +106,11 @@ impl TableCatalog {
         self.network_of(table).name
     }
 
+    /// Returns the public list of the network of `table`, if one is stored.
+    pub fn public_list(&self, table: &str) -> Option<PublicList> {
+        self.object(&self.network_name(table))
+    }
+
     /// Returns whether `table` has been added to the network `name`.
     pub fn is_added(&self, name: &str, table: &str) -> bool {
         name != table && self.object::<Network>(name).is_some_and(|network| network.contains(table))
@@ -156,7 +163,7 @@ impl TableCatalog {
         Ok(())
     }
 
-    /// Fails if `table` is in a network of several tables. Its readings may be all that keeps a site of another private.
+    /// Fails if `table` is in a network of several tables.
     pub(super) fn check_not_in_network(&self, table: &str) -> Result<(), TableError> {
         let network = self.network_of(table);
         if network.is_alone() {

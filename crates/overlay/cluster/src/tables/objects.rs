@@ -1,4 +1,5 @@
-//! Stores alerts, jobs, publications, networks and the settings of devices in the catalog, which is replicated and backed up.
+//! Stores alerts, jobs, publications, public lists, networks and the settings of devices in the catalog, which is
+//! replicated and backed up.
 //!
 //! An object is an entry with a reserved name and a JSON document, and has no partitions. Its history has only
 //! what lost in a merge. Queries do not see it.
@@ -10,6 +11,7 @@ use std::sync::Arc;
 
 use overlay_core::TableSchema;
 use overlay_core::network::{ADDED_TABLES_MAX, Network};
+use overlay_core::public_list::PublicList;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -17,7 +19,7 @@ use super::catalog::{Proposal, TableCatalog};
 use super::entry::TableEntry;
 use super::error::TableError;
 use super::merges::{Content, Overruled};
-use super::names::{NETWORK_PREFIX, PUBLICATION_PREFIX};
+use super::names::{NETWORK_PREFIX, PUBLIC_LIST_PREFIX, PUBLICATION_PREFIX};
 use super::receipt::ChangeSummary;
 use super::successor::Author;
 use super::version::TableVersion;
@@ -66,6 +68,18 @@ impl Object for Network {
     }
 }
 
+impl Object for PublicList {
+    const PREFIX: &'static str = PUBLIC_LIST_PREFIX;
+
+    fn includes(&self, other: &PublicList) -> bool {
+        PublicList::includes(self, other)
+    }
+
+    fn merge(earlier: Option<PublicList>, later: Option<PublicList>) -> Option<PublicList> {
+        [later, earlier].into_iter().flatten().reduce(PublicList::merge)
+    }
+}
+
 impl Object for Publication {
     const PREFIX: &'static str = PUBLICATION_PREFIX;
 
@@ -78,6 +92,7 @@ impl Object for Publication {
             page.embedders.clone_from(&earlier.embedders);
         }
         page.embedders.retain(|origin| earlier.embedders.iter().any(|other| other == origin || other == "*"));
+        page.has_list |= earlier.has_list;
         page.shows_names &= earlier.shows_names;
         page.site_names.retain(|site, _| earlier.site_names.contains_key(site));
         Some(page)

@@ -369,7 +369,7 @@ impl Backup<'_> {
             if !names.contains(&table.name) {
                 continue;
             }
-            // Such a table may make sites private, so a restore must know that it is incomplete.
+            // Such a table may describe sites, so a restore must know that it is incomplete.
             if table.is_supporting() || table.schema.time_column().is_none() {
                 snapshot.omissions.push(partial_table(&table.name, "any rows in its log"));
                 continue;

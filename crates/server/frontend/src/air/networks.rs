@@ -42,6 +42,7 @@ pub enum Operation {
     RemoveFlag,
     ListSites,
     EditSite,
+    AcceptSites,
     ListCalibrations,
     Compare,
     Calibrate,

@@ -90,7 +90,8 @@ pub(super) fn add_named_versions(snapshot: &mut QuerySnapshot, spec: &QuerySpec,
             .into());
         }
         let network = snapshot.catalog.imported().network_of(table).into_record().map(Arc::new);
-        Arc::make_mut(&mut snapshot.tables).push(PinnedTable { network, ..pinned });
+        let public_list = snapshot.catalog.imported().public_list(table).map(Arc::new);
+        Arc::make_mut(&mut snapshot.tables).push(PinnedTable { network, public_list, ..pinned });
     }
     Ok(())
 }

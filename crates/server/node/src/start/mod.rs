@@ -34,6 +34,7 @@ use self::links::Links;
 use self::services::Services;
 use self::tables::Tables;
 use crate::air::service::alerts::watch::AlertWatch;
+use crate::air::service::public_list::upgrade_pages;
 use crate::members::identity::maintain_identity;
 use crate::notify::notifier::Notifier;
 use crate::replicas::garbage::GarbageCollector;
@@ -118,6 +119,8 @@ impl Node {
         queries::spawn_tasks(&mut tasks, &runner, limiter);
         tables.spawn_maintenance(&mut tasks);
         tasks.spawn(Arc::clone(&services.alerts).run().map(|never| match never {}));
+        let upgrade = upgrade_pages(Arc::clone(&services.jobs.writer), Arc::clone(&services.jobs.queries));
+        tasks.spawn(upgrade.map(|never| match never {}));
         tasks.spawn(services.jobs.run().map(|never| match never {}));
         tables.spawn_storage_tasks(&mut tasks, &runner.relay, new_queues, garbage);
         let live = Arc::clone(&services.status_view.live);

@@ -3,7 +3,7 @@
 //! 1. [`Transaction::begin`] locks the table, and waits until a quorum of members agrees on the catalog. If that has a
 //!    receipt for the change, this is a retry, and there is nothing left to do.
 //! 2. The caller computes partitions from that catalog, and describes the change as a [`Plan`].
-//! 3. [`Transaction::commit`] stores any site edits that keep sites private; see [`Review`]. It then places the new
+//! 3. [`Transaction::commit`] takes newly private sites off the public list; see [`Review`]. It then places the new
 //!    partitions, and waits until their replica nodes have stored them.
 //! 4. It locks the catalog, validates the plan against its latest state, and proposes the change, which is committed once
 //!    a quorum has stored the proposal.
@@ -23,19 +23,21 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use arrow::array::RecordBatch;
 use futures::future::{BoxFuture, join_all};
 use overlay_cluster::tables::merges::SET_ASIDE_TAG;
+use overlay_cluster::tables::objects::Object;
 use overlay_cluster::tables::{
     Author, ChangeId, ChangeKind, ChangeSummary, PartitionWrite, Proposal, TableCatalog, TableEntry, TableLog,
     TableVersion,
 };
+use overlay_config::is_table_name;
 use overlay_core::PartitionId;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::api::status::LOG_GAP_DATE;
 use overlay_core::lengths::to_u32;
 use overlay_core::plural::{agree, plural};
+use overlay_core::public_list::PublicList;
 use overlay_core::supporting::SITE_EDITS;
 use overlay_membership::Membership;
 use overlay_transport::principal::Principal;
@@ -50,7 +52,7 @@ use super::queues::{Pause, changed_meanwhile};
 use super::workspace::Workspace;
 use super::writer::{TableWriter, WRITE_OPERATION};
 use crate::air::write::jurisdiction;
-use crate::air::write::privacy::{Purpose, Review};
+use crate::air::write::privacy::{Precautions, Purpose, Review};
 use crate::air::write::supporting::add_rows;
 use crate::replicas::uploads::announce_available;
 
@@ -176,7 +178,7 @@ impl<'a> Plan<'a> {
         let partitions = write.partitions.iter().map(|partition| partition.metadata.id).collect();
         let plan = Plan::new(move |catalog, author| catalog.write(table, write.clone(), author));
         // The log is empty, but flushing it would restore its schema.
-        plan.replicating(partitions).leaving_log(None).with_purpose(Purpose::KeepStatuses)
+        plan.replicating(partitions).leaving_log(None)
     }
 
     /// States what the change may do to the statuses of sites.
@@ -272,7 +274,7 @@ impl<'a> Transaction<'a> {
             (plan.propose)(catalog, author).map_err(|failure| failure.with_node(writer.node.me()))
         };
         let mut implication = None;
-        // The statuses in a log were recorded when they arrived.
+        // The statuses in a log were reviewed when they arrived.
         if change.kind != Some(ChangeKind::Live) && plan.purpose != Purpose::KeepStatuses {
             let draft = propose(&self.catalog, &self.author)?;
             self.keep_sites_private(&draft, plan.purpose).await?;
@@ -326,17 +328,14 @@ impl<'a> Transaction<'a> {
         Ok(committed)
     }
 
-    /// Stores the site edits without which `draft` could make a private site public.
+    /// Commits the changes without which `draft` could make a private site public.
     fn keep_sites_private<'b>(&'b self, draft: &Proposal, purpose: Purpose<'b>) -> BoxFuture<'b, Result<(), Failure>> {
         let after = self.catalog.with_committed(draft);
         Box::pin(async move {
             let review =
                 Review { writer: self.writer, table: self.table(), purpose, before: &self.catalog, after: &after };
-            for (network, rows) in review.required_edits().await? {
-                // This transaction holds the lock of its table.
-                if SITE_EDITS.table_name(&network) != self.table() {
-                    add_site_edits(self.writer, &network, rows).await?;
-                }
+            for precautions in review.precautions().await? {
+                take_precautions(self.writer, precautions).await?;
             }
             Ok(())
         })
@@ -385,9 +384,15 @@ impl<'a> Transaction<'a> {
     }
 }
 
-/// Adds those `rows` that it lacks to the site edits of a network, in a transaction of their own.
-pub async fn add_site_edits(writer: &TableWriter, network: &str, rows: RecordBatch) -> Result<(), Failure> {
-    let name = SITE_EDITS.table_name(network);
+/// Changes the public list and the site edits of a network, each in a transaction of its own.
+pub async fn take_precautions(writer: &TableWriter, precautions: Precautions) -> Result<(), Failure> {
+    // The low bits of a random ID are enough to tell a few withdrawals of one site apart.
+    let id = writer.new_change_id()?.0 as u32;
+    update_list(writer, &precautions.network, |list| precautions.apply(list, id)).await?;
+    if precautions.edits.is_empty() {
+        return Ok(());
+    }
+    let name = SITE_EDITS.table_name(&precautions.network);
     writer.check_name(&name)?;
     let pause = writer.queues.pause(&name).await?;
     let change = Change {
@@ -397,13 +402,32 @@ pub async fn add_site_edits(writer: &TableWriter, network: &str, rows: RecordBat
     };
     let Some(transaction) = Transaction::begin(writer, change).await? else { return Ok(()) };
     transaction.catalog().check_not_view(&name)?;
-    if let Some(write) = add_rows(&transaction.workspace, SITE_EDITS, &name, transaction.version()?, vec![rows]).await?
-    {
-        return transaction.commit(Plan::adding_rows(&name, write)).await.map(drop);
+    let write = add_rows(&transaction.workspace, SITE_EDITS, &name, transaction.version()?, precautions.edits).await?;
+    let Some(write) = write else { return Ok(()) };
+    transaction.commit(Plan::adding_rows(&name, write).with_purpose(Purpose::KeepStatuses)).await.map(drop)
+}
+
+/// Changes the public list of a network on the node's own behalf, unless `update` leaves it as it is.
+pub async fn update_list(
+    writer: &TableWriter,
+    network: &str,
+    update: impl Fn(&mut PublicList) + Send + Sync,
+) -> Result<(), Failure> {
+    let updated = |catalog: &TableCatalog| {
+        let mut list = catalog.object(network).unwrap_or_default();
+        update(&mut list);
+        list
+    };
+    let name = format!("{}{network}", PublicList::PREFIX);
+    let catalog = writer.current_catalog();
+    // No site can be accepted under a name that is too long for an entry.
+    if !is_table_name(&name) || updated(&catalog) == catalog.object(network).unwrap_or_default() {
+        return Ok(());
     }
-    // An earlier attempt may have stored the rows without reaching every member.
-    drop(transaction);
-    writer.node.membership.wait_until_everywhere().await
+    let change = Change::automatic(writer, &name, Target::Entry)?;
+    let Some(transaction) = Transaction::begin(writer, change).await? else { return Ok(()) };
+    let plan = Plan::new(|catalog, author| catalog.put_object(network, Some(&updated(catalog)), author));
+    transaction.commit(plan.with_purpose(Purpose::KeepStatuses)).await.map(drop)
 }
 
 /// Proposes a batch if it is still valid, and tells its members. The caller holds the lock of the catalog.

@@ -58,7 +58,7 @@ pub struct ReportArgs {
     /// Number the sites instead of naming them, and withhold the reasons of flags
     #[arg(long)]
     anonymous: bool,
-    /// Include indoor, private and retired sites
+    /// Include indoor, retired, private and waiting sites
     #[arg(long)]
     all_sites: bool,
     /// The HTML file to write [default: TABLE-YYYY-MM.html or TABLE-YYYY.html]
@@ -86,15 +86,12 @@ pub async fn run(client: &Client, args: ReportArgs) -> Result<Exit, CliError> {
         ..Request::default()
     };
     let mut notices: Vec<&str> = scope.as_deref().into_iter().collect();
-    if args.all_sites {
-        notices.push("This report includes any indoor, private and retired sites. It is not meant for the public.");
-    }
-    let (period, subject, page) = if let Some(year) = args.year {
+    let (period, subject, page, is_internal) = if let Some(year) = args.year {
         let report = cluster.run(Box::pin(request.run_year(&cluster, year, args.wind.as_deref()))).await?;
         notices.extend(yearly::notices(&report, stale.is_some()));
         print_answers(&report);
         let page = yearly::render(&report, &args.title, &notices, overlay_console::FILES);
-        (report.year.to_string(), yearly::subject(&report), page)
+        (report.year.to_string(), yearly::subject(&report), page, report.is_internal)
     } else {
         let report = cluster.run(request.run(&cluster)).await?;
         notices.extend(monthly::notices(&report, stale.is_some()));
@@ -102,12 +99,16 @@ pub async fn run(client: &Client, args: ReportArgs) -> Result<Exit, CliError> {
             eprintln!("to report on one place, add --site SITE, or --near LAT,LON --within DISTANCE");
         }
         let subject = format!("{} in {} at {}", report.parameter, report.month, plural(report.sites.len(), "site"));
-        (report.month.to_string(), subject, monthly::render(&report, &args.title, &notices, overlay_console::FILES))
+        let page = monthly::render(&report, &args.title, &notices, overlay_console::FILES);
+        (report.month.to_string(), subject, page, report.is_internal)
     };
     let path = args.output.unwrap_or_else(|| PathBuf::from(format!("{}-{period}.html", args.table)));
     write(&path, &page)?;
     for notice in notices {
         eprintln!("note: {notice}");
+    }
+    if is_internal && !args.all_sites {
+        eprintln!("to share it, first accept its sites with `overlay site {} --accept`", args.table);
     }
     let naming = if args.anonymous { "" } else { "; it names each site, unless you pass --anonymous" };
     println!("wrote {}: {subject}{naming}", path.display());

@@ -60,7 +60,7 @@ fn limits(report: &YearReport) -> Answer {
     if report.omitted_sites > 0 {
         details.push(format!(
             "All answers leave out {}.",
-            plural(report.omitted_sites, "indoor, private or retired site")
+            plural(report.omitted_sites, "indoor, retired or unpublished site")
         ));
     }
     let high = "Above it this year, but not over several years, for";

@@ -8,13 +8,16 @@ use overlay_output::html::page::{document, table};
 
 pub use self::answers::{Answer, answers};
 use self::answers::{list, number, quantity, site_amount, trend_subject};
-use super::labels::{STALE_NOTICE, minute, unit_label};
+use super::labels::{INTERNAL_NOTICE, STALE_NOTICE, minute, unit_label};
 use super::{trend, wind};
 use crate::operations::report::year::{Comparison, Outcome, Pollutant, SiteValue, YearReport};
 
 /// Returns the caveats of a report. `is_stale` says that it may lack the latest writes.
 pub fn notices(report: &YearReport, is_stale: bool) -> Vec<&'static str> {
     let mut notices = Vec::new();
+    if report.is_internal {
+        notices.push(INTERNAL_NOTICE);
+    }
     if !report.is_over {
         notices.push("This year is not over, so all figures are provisional.");
     }

@@ -54,10 +54,12 @@ pub struct Report {
     pub statuses: BTreeMap<String, usize>,
     /// The use of each `calibration` of `TABLE_checked`.
     pub calibrated: BTreeMap<String, Calibrated>,
-    /// The number of omitted sites by reason: `indoor`, `private`, `retired` or `another unit`.
+    /// The number of omitted sites by reason: `indoor`, `private`, `retired`, `not accepted` or `another unit`.
     pub omitted_sites: BTreeMap<&'static str, usize>,
     /// The number of daily values of the reported sites that have another unit or statistic.
     pub omitted_days: usize,
+    /// Whether the report may show sites that have not been accepted.
+    pub is_internal: bool,
     /// The flags that touch the month, as the site's label, channel, start, end and reason. Times are in UTC.
     pub flags: Vec<[String; 5]>,
     /// The rules that overrule the neighbours, in the form of `flags`.
@@ -185,6 +187,7 @@ impl Report {
             flags: Vec::new(),
             confirmations: Vec::new(),
             calibrations: Vec::new(),
+            is_internal: request.has_all_sites || adjustments.has_waiting_sites,
             is_computed: false,
         };
         for reason in omitted.into_values() {
@@ -295,7 +298,8 @@ impl Report {
             if let Some(label) = labels.get(site_id)
                 && touches_month(from, to)
             {
-                let reference = if is_anonymous || site.is_empty() { table } else { &format!("{table}:{site}") };
+                let is_hidden = is_anonymous || adjustments.hidden_sites.iter().any(|hidden| hidden.site_id == site);
+                let reference = if is_hidden || site.is_empty() { table } else { &format!("{table}:{site}") };
                 self.calibrations.push([*label, from, to, &describe_model(row), reference].map(str::to_owned));
             }
         }
@@ -404,7 +408,8 @@ mod tests {
             day("indoor now", "outdoor", 1, 900.0),
         ];
         let noon = HourGroup { origin: day("private at noon", "private", 1, 0.0).origin, ..HourGroup::default() };
-        let hidden_sites = vec![HiddenSite { site_id: "indoor now".to_owned(), site_status: "indoor".to_owned() }];
+        let hidden_sites =
+            vec![HiddenSite { site_id: "indoor now".to_owned(), reason: "indoor".to_owned(), has_list: true }];
         let report = june(days, vec![noon], &Adjustments { hidden_sites, ..Adjustments::default() }, july_s());
         assert_eq!(report.omitted_sites, BTreeMap::from([("indoor", 1), ("private", 1), ("retired", 1)]));
         assert_eq!((report.sites.len(), report.mean, report.limits[0].any_site_days), (1, Some(10.0), 0));

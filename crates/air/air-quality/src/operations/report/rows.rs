@@ -76,39 +76,44 @@ pub struct HourGroup {
     pub first_day: Option<Date>,
 }
 
+/// The reason to omit a site that has not been accepted.
+pub const WAITING: &str = "waiting";
+
 /// The contents of the tables that change what the views return.
 #[derive(Debug, Default, PartialEq)]
 pub struct Adjustments {
     pub hidden_sites: Vec<HiddenSite>,
+    /// Whether sites that wait for acceptance count, as they do until the public list is started.
+    pub has_waiting_sites: bool,
     /// The rules and the calibrations of the parameter.
     pub flags: Vec<Rule>,
     pub calibrations: Vec<Calibration>,
 }
 
-/// A site that is now indoor or private, or was private when it was retired.
+/// A site that is not on the public list, or is indoor now.
 #[derive(Debug, PartialEq, Deserialize)]
 pub struct HiddenSite {
     pub site_id: String,
-    pub site_status: String,
+    /// `indoor`, `private` or `waiting`.
+    pub reason: String,
+    pub has_list: bool,
 }
 
 /// Reads the adjustments of a parameter, or of all if it is empty.
 pub async fn adjustments(cluster: &dyn Cluster, tables: &Tables<'_>, parameter: &str) -> Result<Adjustments> {
-    // Only the first view scans the readings.
-    let states = tables.view("site_states") + "(skip_lost => true)";
-    let sites = if tables.readings_have_status() { states } else { tables.view("site_details") };
-    let sql =
-        format!("SELECT site_id, site_status FROM {sites} WHERE site_status NOT IN ('outdoor', 'retired') ORDER BY 1");
-    let mut hidden_sites: Vec<HiddenSite> = cluster.rows(sql).await?;
     let sql = format!(
-        "SELECT site_id, 'private' AS site_status FROM {} WHERE stays_private ORDER BY 1",
-        tables.view("site_details")
+        "SELECT site_id, has_list, CASE WHEN listing = 'withdrawn' THEN 'private'
+            WHEN site_status = 'indoor' THEN 'indoor' ELSE 'waiting' END AS reason
+        FROM {}(skip_lost => true) WHERE listing <> 'listed' OR site_status = 'indoor' ORDER BY 1",
+        tables.view("site_states")
     );
-    let private_sites: Vec<HiddenSite> = cluster.rows(sql).await?;
-    hidden_sites.extend(private_sites);
+    let mut hidden_sites: Vec<HiddenSite> = cluster.rows(sql).await?;
+    let waiting = hidden_sites.extract_if(.., |site| site.reason == WAITING && !site.has_list);
+    let has_waiting_sites = waiting.count() > 0;
     let parameter = if parameter.is_empty() { None } else { Some(parameter) };
     Ok(Adjustments {
         hidden_sites,
+        has_waiting_sites,
         flags: flag::covering(cluster, &tables.name, parameter, None).await?,
         calibrations: calibration::list(cluster, &tables.name, parameter, None).await?,
     })

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use overlay_air_rules::units::Unit;
 
-use super::rows::{Adjustments, DayRow, HiddenSite, HourGroup, Origin};
+use super::rows::{Adjustments, DayRow, HiddenSite, HourGroup, Origin, WAITING};
 
 /// Removes the rows that may not be shown, and returns the status of each site that has none left.
 ///
@@ -25,8 +25,12 @@ pub fn omit_by_status(
     for origin in hours.iter().map(|group| &group.origin).chain(days.iter().map(|row| &row.origin)) {
         hide(&origin.site_id, &origin.site_status);
     }
-    for HiddenSite { site_id, site_status } in &adjustments.hidden_sites {
-        hide(site_id, site_status);
+    for HiddenSite { site_id, reason, .. } in &adjustments.hidden_sites {
+        if reason == WAITING {
+            hidden.insert(site_id.clone(), "not accepted");
+        } else {
+            hidden.insert(site_id.clone(), if reason == "indoor" { "indoor" } else { "private" });
+        }
     }
     let mut omitted = BTreeMap::new();
     for DayRow { origin, .. } in days.iter() {

@@ -15,7 +15,7 @@ use crate::http::parameters::parse_value;
 use crate::http::{HttpFrontend, json_response, last_segment, read_json};
 
 /// Returns the routes. Changes have paths of their own, because the access policy ignores the method.
-pub(crate) fn routes() -> [(&'static str, MethodRouter<Arc<HttpFrontend>>); 13] {
+pub(crate) fn routes() -> [(&'static str, MethodRouter<Arc<HttpFrontend>>); 14] {
     [
         ("/api/v1/air-rules", get(rules)),
         ("/api/v1/parameters/{name}", route(MethodFilter::GET, Operation::ListParameters)),
@@ -24,6 +24,7 @@ pub(crate) fn routes() -> [(&'static str, MethodRouter<Arc<HttpFrontend>>); 13] 
         ("/api/v1/remove-flag/{name}", route(MethodFilter::POST, Operation::RemoveFlag)),
         ("/api/v1/sites/{name}", route(MethodFilter::GET, Operation::ListSites)),
         ("/api/v1/edit-site/{name}", route(MethodFilter::POST, Operation::EditSite)),
+        ("/api/v1/accept-sites/{name}", route(MethodFilter::POST, Operation::AcceptSites)),
         ("/api/v1/calibrations/{name}", route(MethodFilter::GET, Operation::ListCalibrations)),
         ("/api/v1/comparison/{name}", route(MethodFilter::GET, Operation::Compare)),
         ("/api/v1/calibrate/{name}", route(MethodFilter::POST, Operation::Calibrate)),

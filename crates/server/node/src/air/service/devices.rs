@@ -20,6 +20,7 @@ use overlay_config::is_name;
 use overlay_core::Team;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::table_scope::TableScope;
+use overlay_core::public_list::PublicList;
 use overlay_core::quote::{identifier, literal};
 use overlay_devices::declare::undeclared_column;
 use overlay_devices::{Mapping, SITE_TAG};
@@ -200,7 +201,8 @@ impl DeviceManager {
         self.store(&object_name(name), subscription.clone(), caller).await?;
         token_requests::create(node, token).await?;
 
-        let mut notes = vec![site_note(name, &grant, new, mapping)];
+        let list = self.writer.current_catalog().public_list(&network).unwrap_or_default();
+        let mut notes = vec![site_note(name, &grant, new, mapping), listing_note(&list, &network, &grant)];
         notes.extend(warning);
         if grant.table != requested.table {
             let [asked, chosen] = [&requested.table, &grant.table];
@@ -523,6 +525,20 @@ fn site_note(name: &str, grant: &DeviceGrant, new: &NewDevice, mapping: Option<&
         "{added}; no position was given, so unless the readings have one, the map needs \
          `overlay site {table} {site} --position LAT,LON` after the first reading"
     )
+}
+
+/// Says whether the public will see the readings of a new device.
+fn listing_note(list: &PublicList, network: &str, grant: &DeviceGrant) -> String {
+    match &grant.site {
+        Some(site) if list.accepted.contains(site) => {
+            format!("the site {site} is on the public list of {network}, so this device's readings will be public")
+        }
+        Some(site) if list.is_withdrawn(site) => {
+            format!("the site {site} was made private, and stays off the public list")
+        }
+        _ if list.is_started => format!("a new site is not public until you run `overlay site {network} --accept`"),
+        _ => format!("no site is public until you run `overlay publish {network}`"),
+    }
 }
 
 /// Describes a subscription without its credentials.

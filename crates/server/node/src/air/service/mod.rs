@@ -2,7 +2,7 @@
 //!
 //! - `objects` changes alerts and public pages, and `networks` the tables and rules of networks.
 //! - `alerts` evaluates alerts, and `webhook` composes their messages.
-//! - `public` computes and caches the data of public pages, on every node.
+//! - `public` computes and caches the data of public pages, on every node. `public_list` changes the sites that they show.
 //! - `devices` adds, lists and removes devices, and `device_settings` finds their addresses.
 //! - `instruments` stores, lists and assigns the keys of devices.
 //! - `subscriptions` subscribes to MQTT brokers.
@@ -21,5 +21,6 @@ mod networks;
 pub(crate) mod objects;
 pub(crate) mod operations;
 pub(crate) mod public;
+pub(crate) mod public_list;
 pub(crate) mod subscriptions;
 mod webhook;

@@ -23,6 +23,7 @@ use super::devices::DeviceManager;
 use crate::notify::channels::{check_destination, web_origin};
 use crate::services::objects::checks::{TEXT_BYTES_MAX, check_length, check_name, check_reach, invalid, require};
 use crate::write::entry::objects::{update_everywhere, update_object};
+use crate::write::transaction::update_list;
 use crate::write::writer::TableWriter;
 
 const ALERTS_MAX: usize = 50;
@@ -242,6 +243,7 @@ impl AirManager {
             check_length("the list of origins", &new.embedders.join(" "), TEXT_BYTES_MAX)?;
             new.embedders = new.embedders.iter().map(|origin| embedder(origin)).collect::<Result<_, _>>()?;
             new.salt = self.writer.node.new_query_id()?.to_string();
+            new.has_list = true;
         }
         let update =
             update_everywhere(&self.writer, table, change, caller, |existing: Option<Publication>, catalog| {
@@ -252,11 +254,17 @@ impl AirManager {
                 match (existing, new.clone().map(|page| Publication { index, ..page })) {
                     (None, None) => Err(invalid(format!("table {table} is not published; see `overlay publish`"))),
                     // Links to a site stay valid.
-                    (Some(existing), Some(new)) => Ok(Some(Publication { salt: existing.salt, ..new })),
+                    (Some(Publication { salt, has_list, .. }), Some(new)) => {
+                        Ok(Some(Publication { salt, has_list, ..new }))
+                    }
                     (_, new) => Ok(new),
                 }
             });
-        update.await
+        update.await?;
+        if self.writer.current_catalog().object(table).is_some_and(|page: Publication| page.has_list) {
+            update_list(&self.writer, table, |list| list.is_started = true).await?;
+        }
+        Ok(())
     }
 
     /// Returns `table` if it has the air-quality views.

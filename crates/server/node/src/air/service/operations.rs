@@ -29,6 +29,7 @@ use overlay_frontend::upload::UPLOAD_BYTES_MAX;
 use overlay_frontend::{ConsoleFiles, json_rows};
 use overlay_transport::cluster_key::ClusterKey;
 use overlay_transport::connector::SharedConnector;
+use overlay_transport::objects::{ListChange, ObjectRequest};
 use overlay_transport::principal::Principal;
 use overlay_transport::services::{ClientService, TableEdit, TableService};
 use serde::Deserialize;
@@ -137,6 +138,10 @@ async fn dispatch(
         }
         Operation::EditSite => {
             parse::<Edit>(arguments)?.store(cluster, table).await?;
+            Value::Null
+        }
+        Operation::AcceptSites => {
+            site::accept(cluster, table, parse(arguments)?).await?;
             Value::Null
         }
         Operation::ListCalibrations => {
@@ -279,6 +284,14 @@ impl Cluster for NodeCluster<'_> {
                 Leader::Remote(client) if may_write => client.edit_table(&table, &edit, change).await.map(drop),
                 _ => Err(self.caller.deny(&format!("create the table {table}"))),
             }
+        })
+    }
+
+    fn accept(&self, table: String, site_ids: Vec<String>) -> BoxFuture<'_, Result<(), Failure>> {
+        Box::pin(async move {
+            let Leader::Remote(client) = self.leader else { return Err(self.caller.deny("accept sites")) };
+            let request = ObjectRequest::ChangePublicList { table, list: ListChange::Accept(site_ids) };
+            client.manage_objects(&request).await.map(drop)
         })
     }
 }

@@ -65,8 +65,8 @@ impl Companion {
     pub fn note(&self) -> String {
         let Companion { table, network, .. } = self;
         format!(
-            "These readings have other columns, so they go to the table {table}. The views, the report and any public \
-             page of {network} include it. Equal site IDs are one site."
+            "These readings have other columns, so they go to the table {table}. The views of {network} include it. \
+             Equal site IDs are one site. A new site is not public until you accept it, unless its source publishes it."
         )
     }
 

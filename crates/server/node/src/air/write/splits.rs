@@ -1,26 +1,25 @@
-//! Plans the end of a conflict, with the rules for each kind of object and for the statuses of sites.
+//! Plans the end of a conflict, with the rules for each kind of object.
 
 use overlay_cluster::alerts::Alert;
 use overlay_cluster::jobs::Job;
 use overlay_cluster::publications::Publication;
 use overlay_cluster::tables::names::is_object_name;
+use overlay_cluster::tables::objects::Object;
 use overlay_cluster::tables::{TableCatalog, TableError};
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::network::Network;
-use overlay_core::site_edits;
+use overlay_core::public_list::PublicList;
 
-use super::privacy::{Purpose, Review};
 use super::stored_instruments::StoredInstruments;
 use crate::write::plan::sides;
-use crate::write::transaction::{Plan, Transaction, add_site_edits};
+use crate::write::transaction::{Plan, Transaction, update_list};
 use crate::write::writer::TableWriter;
 
 /// Plans replacing the sides of the transaction's table or object by one. The side named `keep` is preferred.
 ///
 /// Sides that cannot be united are set aside. If `is_forced`, so are those that cannot be read now.
 pub async fn plan<'a>(transaction: &Transaction<'a>, keep: Option<&str>, is_forced: bool) -> Result<Plan<'a>, Failure> {
-    let writer = transaction.writer;
     let name = transaction.table();
     if is_object_name(name) {
         let kinds = [
@@ -28,6 +27,7 @@ pub async fn plan<'a>(transaction: &Transaction<'a>, keep: Option<&str>, is_forc
             TableCatalog::resolve_object::<Job>,
             TableCatalog::resolve_object::<Network>,
             TableCatalog::resolve_object::<Publication>,
+            TableCatalog::resolve_object::<PublicList>,
             TableCatalog::resolve_object::<StoredInstruments>,
             TableCatalog::resolve_object::<serde_json::Value>,
         ];
@@ -36,14 +36,8 @@ pub async fn plan<'a>(transaction: &Transaction<'a>, keep: Option<&str>, is_forc
             proposal.ok_or_else(|| TableError::Unknown(name.to_owned()))
         }));
     }
-    let mut private_edits = None;
-    if let Some(network) = name.strip_suffix(site_edits::SUFFIX) {
-        let catalog = transaction.catalog();
-        let review = Review { writer, table: name, purpose: Purpose::Merge, before: catalog, after: catalog };
-        private_edits = Some(review.edits_for_split(network).await?).filter(|rows| rows.num_rows() > 0);
-    }
-    let failure = match sides::plan_merge(transaction, keep, private_edits).await {
-        Ok(plan) => return Ok(plan.with_purpose(Purpose::Merge)),
+    let failure = match sides::plan_merge(transaction, keep).await {
+        Ok(plan) => return Ok(plan),
         Err(failure) => failure,
     };
     let is_unavailable = failure.reason == Some(Reason::ReplicaUnavailable);
@@ -56,14 +50,15 @@ pub async fn plan<'a>(transaction: &Transaction<'a>, keep: Option<&str>, is_forc
     Ok(plan)
 }
 
-/// Copies the private site edits of each table to its network, to the name that it was given, and to the tables that
+/// Copies the withdrawals of each table to its network, to the name that it was given, and to the tables that
 /// have left its network.
 ///
 /// The change that has moved the table has copied those that it knew. The other side of a split may have added more.
-pub async fn forward_private_edits(writer: &TableWriter) -> Result<(), Failure> {
+pub async fn forward_withdrawals(writer: &TableWriter) -> Result<(), Failure> {
     let catalog = &*writer.current_catalog();
-    for (name, _) in catalog.existing_tables() {
-        let Some(table) = name.strip_suffix(site_edits::SUFFIX).filter(|_| !is_object_name(name)) else { continue };
+    for (name, _) in catalog.iter() {
+        let Some(table) = name.strip_prefix(PublicList::PREFIX) else { continue };
+        let Some(own) = catalog.object::<PublicList>(table) else { continue };
         let former_tables = catalog.network_of(table).removed;
         let mut tables = catalog.tables_changed_with(table);
         tables.extend(former_tables.iter().map(String::as_str));
@@ -72,11 +67,7 @@ pub async fn forward_private_edits(writer: &TableWriter) -> Result<(), Failure> 
         });
         tables.push(table);
         for network in tables.into_iter().map(|other| catalog.network_name(other)).filter(|network| network != table) {
-            let review = Review { writer, table: name, purpose: Purpose::Merge, before: catalog, after: catalog };
-            let rows = review.private_edits_of(table).await?;
-            if rows.num_rows() > 0 {
-                add_site_edits(writer, &network, rows).await?;
-            }
+            update_list(writer, &network, |list| list.restrict_by(&own)).await?;
         }
     }
     Ok(())

@@ -126,6 +126,9 @@ impl ObjectService for ObjectManager {
                 ObjectRequest::Publish(page) => {
                     fence.around(self.air.publish(&page.table.clone(), Some(page), change, caller)).await?
                 }
+                ObjectRequest::ChangePublicList { table, list } => {
+                    fence.around(Box::pin(self.air.change_list(&table, &list, change, caller))).await?
+                }
                 ObjectRequest::AddToNetwork { network, table } => {
                     fence.around(Box::pin(self.air.add_to_network(&network, &table, change, caller))).await?
                 }

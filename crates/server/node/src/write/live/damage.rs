@@ -20,7 +20,6 @@ use super::deferral::partition_times;
 use super::key_index::ALL_TIMES;
 use super::lookup::PartitionLoader;
 use super::tail::Tails;
-use crate::air::write::earlier_statuses::EarlierStatuses;
 use crate::air::write::privacy::Purpose;
 use crate::write::adoption::Target;
 use crate::write::maintenance::lost_partitions::describes_sites;
@@ -41,7 +40,6 @@ const REMEDY: &str = "Replace the card or disk if this happens again.";
 pub async fn watch(loader: &PartitionLoader, tails: &Tails) -> Infallible {
     let writer = &*loader.writer;
     let membership = &writer.node.membership;
-    let mut statuses = EarlierStatuses::new(membership);
     let mut next_repair_at = Instant::now();
     let mut known_recoveries = 0;
     let mut reported_until = Instant::now();
@@ -58,7 +56,7 @@ pub async fn watch(loader: &PartitionLoader, tails: &Tails) -> Infallible {
             let mut lost = ids(entry.current_partitions());
             lost.retain(|id| writer.is_lost(id));
             let subjects = report(writer, name, entry, &lost);
-            if !subjects.is_empty() && statuses.are_recorded(name) && !describes_sites(&catalog, name) {
+            if !subjects.is_empty() && !describes_sites(&catalog, name) {
                 skippable.insert(name.to_owned(), lost);
             }
             reported.extend(subjects);
@@ -79,7 +77,7 @@ pub async fn watch(loader: &PartitionLoader, tails: &Tails) -> Infallible {
         if Instant::now() < next_repair_at {
             continue;
         }
-        let mut outcome = Box::pin(statuses.record(writer)).await;
+        let mut outcome = Ok(());
         for (name, entry) in tables {
             outcome = outcome.and(Box::pin(repair(loader, name, entry)).await);
         }

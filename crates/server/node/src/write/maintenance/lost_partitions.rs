@@ -18,7 +18,7 @@ pub async fn replace_by_gaps(writer: &TableWriter, table: &str, times_s: &[Bound
     let catalog = writer.current_catalog();
     let Some(version) = catalog.current_version(table) else { return Ok(false) };
     let lost = lost_within(writer, version, times_s);
-    // A repair merges the rows by their key. Abandoning a gap in the statuses would publish private sites.
+    // A repair merges the rows by their key. Abandoning a gap in the statuses would show indoor air as outdoor.
     if lost.is_empty() || !version.schema.has_unique_key || describes_sites(&catalog, table) {
         return Ok(false);
     }

@@ -9,7 +9,6 @@ use overlay_cluster::consensus::WriteMode;
 use overlay_cluster::tables::merges::SET_ASIDE_TAG;
 use overlay_cluster::tables::{Stamp, TableCatalog, TableEntry};
 use overlay_core::api::failure::Failure;
-use overlay_core::site_edits;
 use overlay_runtime::problems::ProblemKind;
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -61,7 +60,7 @@ impl Reconciler {
         }
     }
 
-    /// Completes the site edits if more members are reachable than the `checked` ones, and returns the new number of those.
+    /// Completes the public lists if more members are reachable than the `checked` ones, and returns the new number of those.
     async fn check_returned_members(&self, checked: usize) -> usize {
         let membership = &self.writer.node.membership;
         if !membership.is_leader() || membership.write_mode() != WriteMode::Available {
@@ -72,7 +71,7 @@ impl Reconciler {
             return reachable;
         }
         let is_agreed = membership.is_synchronized() && membership.catalog().lacking_members().is_empty();
-        if is_agreed && splits::forward_private_edits(&self.writer).await.is_ok() { reachable } else { checked }
+        if is_agreed && splits::forward_withdrawals(&self.writer).await.is_ok() { reachable } else { checked }
     }
 
     /// Counts the members that this node reaches, including itself.
@@ -129,9 +128,6 @@ impl Reconciler {
             return Ok(());
         }
         let _guard = self.attempt_lock.lock().await;
-        // Merging readings can add site edits.
-        let edits = site_edits::table_name(&self.writer.current_catalog().network_name(name));
-        let _logged = self.attempt(&edits).await;
         self.attempt(name).await
     }
 

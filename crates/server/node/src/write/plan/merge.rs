@@ -12,13 +12,13 @@ use overlay_cluster::tables::{PartitionWrite, TablePartition};
 use overlay_core::DateRange;
 use overlay_core::api::failure::Failure;
 use overlay_core::row_counts::RowCounts;
-use overlay_core::supporting::{SITE_EDITS, SupportingKind};
+use overlay_core::supporting::SupportingKind;
 use overlay_import::has_fixed_type;
 use overlay_storage::merging::{Merge, SAME_KEY};
 use overlay_transport::principal::Principal;
 
 use super::rewriter::{Rewriter, count_rows, ids};
-use crate::air::write::privacy::{Purpose, Review};
+use crate::air::write::privacy::Purpose;
 use crate::air::write::supporting::{add_rows, read_rows};
 use crate::write::transaction::{Plan, Transaction};
 
@@ -33,17 +33,14 @@ pub async fn plan<'a>(transaction: &Transaction<'a>, source: &'a str, caller: &P
     let Some((earlier, current)) = entry.current().zip(transaction.version()?) else {
         return Err(refusal("the table was removed".to_owned()));
     };
-    if let Some((kind, network)) = SupportingKind::of(name, &earlier.schema) {
-        let catalog = transaction.catalog();
-        catalog.check_not_view(name)?;
-        let mut rows = vec![read_rows(writer, kind, source, earlier).await?];
-        if kind.suffix == SITE_EDITS.suffix {
-            let review = Review { writer, table: name, purpose: Purpose::Other, before: catalog, after: catalog };
-            rows.push(review.edits_for_merge(network, earlier).await?);
-        }
+    let purpose = Purpose::Move { from: source, to: name };
+    if let Some((kind, _)) = SupportingKind::of(name, &earlier.schema) {
+        transaction.catalog().check_not_view(name)?;
+        let rows = vec![read_rows(writer, kind, source, earlier).await?];
         let write = add_rows(&transaction.workspace, kind, name, Some(current), rows).await?;
         let write = write.unwrap_or_else(|| PartitionWrite::new(current.schema.clone()));
-        return Ok(Plan::adding_rows(name, PartitionWrite { sources: entry.source_digests(), ..write }));
+        let plan = Plan::adding_rows(name, PartitionWrite { sources: entry.source_digests(), ..write });
+        return Ok(plan.with_purpose(purpose));
     }
 
     let team = caller.billed_team(None);
@@ -111,7 +108,7 @@ pub async fn plan<'a>(transaction: &Transaction<'a>, source: &'a str, caller: &P
 
     let to_replicate = ids(&write.partitions);
     let plan = Plan::new(move |catalog, author| catalog.write(name, write.clone(), author)).replicating(to_replicate);
-    let plan = plan.with_purpose(Purpose::Move { from: source, to: name });
+    let plan = plan.with_purpose(purpose);
     // The log is empty, but flushing it would restore its schema.
     Ok(if schema == current.schema { plan } else { plan.leaving_log(None) })
 }

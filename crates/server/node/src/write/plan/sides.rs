@@ -49,15 +49,11 @@ struct Merge<'a> {
 }
 
 /// Plans merging the sides of a table with their logs. The side named `keep` is preferred, or else the one that was
-/// changed last. `added_rows` overrule others by their presence.
+/// changed last.
 ///
 /// # Errors
 /// `TABLE_CONFLICT` if the sides cannot be united.
-pub async fn plan_merge<'a>(
-    transaction: &Transaction<'a>,
-    keep: Option<&str>,
-    added_rows: Option<RecordBatch>,
-) -> Result<Plan<'a>, Failure> {
+pub async fn plan_merge<'a>(transaction: &Transaction<'a>, keep: Option<&str>) -> Result<Plan<'a>, Failure> {
     let name = transaction.table();
     let sides = active_sides(transaction, keep)?;
     let present = Vec::from_iter(sides.iter().copied().filter(|side| side.current().is_some()));
@@ -75,7 +71,7 @@ pub async fn plan_merge<'a>(
             overruled_count: 0,
             undeleted_rows: Vec::new(),
         };
-        let mut partitions = merge.merge_sides(&present).await?;
+        let partitions = merge.merge_sides(&present).await?;
         let alternative = merge.with_overruled_rows(&partitions).await?;
         if let Some(removal) = sides.iter().find(|side| side.current().is_none()) {
             descriptions.push(format!("Its removal or renaming on node {} was overruled.", removal.changed_by));
@@ -89,10 +85,6 @@ pub async fn plan_merge<'a>(
         let count = merge.overruled_count + count_rows(&merge.undeleted_rows);
         if count > 0 {
             descriptions.push(format!("The changes of one side to {} were overruled.", plural(count, "row")));
-        }
-        if let Some(rows) = added_rows {
-            partitions.extend(store(transaction, &schema, vec![rows]).await?);
-            descriptions.push("The sites that one side made private remain private.".to_owned());
         }
         if !descriptions.is_empty() {
             let content = Content { schema: overruled_schema, partitions: alternative };

@@ -27,8 +27,10 @@ pub struct YearReport {
     /// The time of the report, in RFC 3339.
     pub created_utc: String,
     pub site_count: usize,
-    /// The number of indoor, private and retired sites that are left out.
+    /// The number of indoor, retired and unlisted sites that are left out.
     pub omitted_sites: usize,
+    /// Whether the report may show sites that have not been accepted.
+    pub is_internal: bool,
     pub has_sensors: bool,
     /// The parameters that have a limit of the network's own, but no readings.
     pub unmeasured: BTreeSet<String>,

@@ -125,6 +125,7 @@ impl Request {
             created_utc: format_utc(now_s),
             site_count: selection.labels.len(),
             omitted_sites: selection.omitted.len(),
+            is_internal: self.has_all_sites || before.has_waiting_sites,
             has_sensors: found.has_sensors(),
             unmeasured: self.unmeasured(&pollutants),
             pollutants,

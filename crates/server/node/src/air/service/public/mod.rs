@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use overlay_air_quality::monitoring::{self, public_sites};
+use overlay_air_quality::monitoring::{self, Audience, public_sites};
 use overlay_cluster::publications::{PUBLIC_TEAM, Publication};
 use overlay_cluster::tables::TableCatalog;
 use overlay_core::TableSchema;
@@ -28,6 +28,7 @@ use overlay_core::api::reason::Reason;
 use overlay_core::api::request::{QueryKind, QuerySpec};
 use overlay_core::api::response::Footer;
 use overlay_core::api::table_scope::TableScope;
+use overlay_core::public_list::SITES_MAX;
 use overlay_frontend::air::public::{CachedBody, Period, PublicPages, not_published};
 use overlay_frontend::json_rows;
 use overlay_membership::context::NodeContext;
@@ -39,10 +40,8 @@ use self::hours::Hours;
 use self::sites::SiteList;
 use self::slot::{LIFETIME_FACTOR, Slot, Version, unavailable};
 use crate::air::write::device_records::DeviceRecords;
-use crate::air::write::privacy::statuses::StatusColumns;
+use crate::air::write::privacy::StatusColumns;
 
-/// The maximum number of sites on a page. With more, the page says that it is incomplete.
-const SITES_MAX: usize = 10_000;
 /// The maximum number of hourly values of a page, which take 40 bytes each: a week of 11,900 series.
 const HOURS_MAX: usize = 2_000_000;
 /// The number of sites from which a page has the longest lifetimes. Its statements cost in proportion to the sites, so
@@ -58,6 +57,8 @@ const CSV_LIFETIME: Duration = Duration::from_secs(3600);
 /// How long after its lifetime a value is still served while it is being replaced.
 const LIST_GRACE: Duration = Duration::from_secs(120);
 const HOURS_GRACE: Duration = Duration::from_secs(600);
+/// How long a visitor waits for the Leader to make the list of a page from an earlier release.
+const UPGRADE_TIMEOUT: Duration = Duration::from_secs(10);
 const QUERY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The implementation of [`PublicPages`].
@@ -99,7 +100,7 @@ impl PublicPages for PublicCache {
 
     fn sites<'a>(&'a self, table: &'a str) -> BoxFuture<'a, Result<CachedBody, Failure>> {
         Box::pin(async move {
-            let page = self.page(table)?;
+            let page = self.page(table).await?;
             // A slow clock would present old air. A fast one only makes the readings stale.
             let error = self.devices.clocks().node_error();
             if error.is_some_and(|error| error.offset_ns > 0) {
@@ -114,7 +115,7 @@ impl PublicPages for PublicCache {
             let catalog = self.node.membership.catalog().current();
             catalog.check_not_added(&settings.table)?;
             let index = Publication::index_for(&settings.table, &catalog);
-            let (list, _) = self.new_page(Publication { index, ..settings }).compute_list().await?;
+            let (list, _) = self.new_page(Publication { index, ..settings }).compute_list(Audience::Operator).await?;
             Ok(list.body)
         })
     }
@@ -126,7 +127,7 @@ impl PublicPages for PublicCache {
         period: Period,
     ) -> BoxFuture<'a, Result<CachedBody, Failure>> {
         Box::pin(async move {
-            let page = self.page(table)?;
+            let page = self.page(table).await?;
             let list = page.list().await?;
             let id = list.find(site).ok_or_else(not_published)?.site_id.clone();
             let hours = page.hours(period).await?;
@@ -144,7 +145,7 @@ impl PublicPages for PublicCache {
 
     fn hourly_csv<'a>(&'a self, table: &'a str) -> BoxFuture<'a, Result<CachedBody, Failure>> {
         Box::pin(async move {
-            let page = self.page(table)?;
+            let page = self.page(table).await?;
             let (list, hours) = page.complete_data().await?;
             let mut hasher = blake3::Hasher::new();
             hasher.update(page.version().as_bytes());
@@ -163,8 +164,8 @@ impl PublicCache {
     }
 
     /// Returns the page of a table, with its present settings.
-    fn page(&self, table: &str) -> Result<Arc<Page>, Failure> {
-        let settings = self.publication(table);
+    async fn page(&self, table: &str) -> Result<Arc<Page>, Failure> {
+        let settings = tokio::time::timeout(UPGRADE_TIMEOUT, self.upgraded(table)).await.map_err(|_| unavailable())?;
         let mut pages = self.pages.lock();
         let Some(settings) = settings else {
             pages.remove(table);
@@ -179,6 +180,18 @@ impl PublicCache {
         pages.insert(table.to_owned(), Arc::clone(&page));
         pages.retain(|name, _| self.publication(name).is_some());
         Ok(page)
+    }
+
+    /// Returns the settings of a table's page, once that has its public list.
+    async fn upgraded(&self, table: &str) -> Option<Publication> {
+        let mut changes = self.node.membership.changes();
+        loop {
+            let settings = self.publication(table)?;
+            if settings.has_list {
+                return Some(settings);
+            }
+            changes.changed().await.ok()?;
+        }
     }
 
     fn new_page(&self, settings: Publication) -> Arc<Page> {
@@ -197,7 +210,7 @@ impl PublicCache {
 impl Page {
     async fn list(self: &Arc<Self>) -> Result<Arc<SiteList>, Failure> {
         let page = Arc::clone(self);
-        self.list.get(self.version(), move || page.compute_list().boxed()).await
+        self.list.get(self.version(), move || page.compute_list(Audience::Visitor).boxed()).await
     }
 
     async fn hours(self: &Arc<Self>, period: Period) -> Result<Arc<Hours>, Failure> {
@@ -231,14 +244,14 @@ impl Page {
         blake3::hash(self.settings.inputs(&self.node.membership.catalog().current()).as_bytes())
     }
 
-    async fn compute_list(self: Arc<Self>) -> Result<(SiteList, Duration), Failure> {
+    async fn compute_list(self: Arc<Self>, audience: Audience) -> Result<(SiteList, Duration), Failure> {
         // This also keeps the hours fresh, so that no visitor waits for a history. The list is useful without them.
         let hours = match self.week.recent(self.version(), TREND_HOURS_AGE_MAX) {
             Some(hours) if self.suits_trend(&hours) => Some(hours),
             _ => self.hours(Period::Week).await.ok(),
         };
         let started = Instant::now();
-        let sql = monitoring::public_sites(&self.settings.table, self.settings.index);
+        let sql = monitoring::public_sites(&self.settings.table, self.settings.index, audience);
         let spec = self.query(sql, SITES_MAX * monitoring::pollutants(self.settings.index).len() + 1)?;
         let folded = json_rows::fold(&self.queries, spec, PUBLIC_TEAM, Vec::new(), |sites, rows| {
             public_sites::read(rows, sites).map_err(|error| Failure::new(Reason::Encoding, error.to_string()))
@@ -286,7 +299,7 @@ impl Page {
     /// Returns whether a result has all readings. If members are unreachable, the statuses that this node knows apply.
     ///
     /// # Errors
-    /// Fails if it may lack a row that makes a site private, and that this node knows to exist.
+    /// Fails if it may lack a row that gives a site its status, and that this node knows to exist.
     async fn check_coverage(&self, footer: &Footer) -> Result<bool, Failure> {
         if !footer.coverage.lacks_only_lost_rows() && self.may_lack_statuses().await? {
             let table = &self.settings.table;

@@ -1,8 +1,7 @@
-//! Extracts the statuses from the rows of readings, of a table of sites, or of site edits. Only the views decide which
-//! of them is in force.
+//! Finds the private statuses in the rows of readings, of a table of sites, or of site edits. Only the views decide which
+//! status is in force.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, AsArray, RecordBatch, StringArray, TimestampMicrosecondArray, new_null_array};
 use arrow::compute::cast;
@@ -14,24 +13,12 @@ use overlay_air_rules::site_status::SiteStatus;
 use overlay_core::declaration::{STATUS_COLUMN, Term};
 use overlay_core::{TableSchema, site_edits};
 
-/// Identifies a row that gives a status to a site. The times are in Unix microseconds.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct StatusRow {
-    pub site: String,
-    /// `None` for a reading, and for an undated row.
-    pub start_us: Option<i64>,
-    /// `None` for all but an edit. As an edit, such a row yields to those that an operator has made.
-    pub edited_us: Option<i64>,
-}
-
-/// The distinct rows that have a status.
+/// Counts the rows that make a site private, by the site and then by their dates.
 #[derive(Default)]
-pub struct Statuses {
-    pub private: BTreeSet<StatusRow>,
-    pub others: BTreeSet<StatusRow>,
-    /// Those of `others` that can end the privacy of a site.
-    outdoor: BTreeSet<StatusRow>,
-}
+pub struct PrivateRows(BTreeMap<String, BTreeMap<Dates, usize>>);
+
+/// The start and the version of a row, in Unix microseconds. A reading has neither.
+type Dates = (Option<i64>, Option<i64>);
 
 /// The indices of the columns in which a table states statuses.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -44,21 +31,23 @@ pub struct StatusColumns {
 
 /// The source of a row's site ID.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub enum SiteId {
+enum SiteId {
     Column(usize),
     Constant(String),
 }
 
-impl Statuses {
-    /// Returns the sites with a private row, unless an outdoor edit in force was made after it and starts no earlier.
-    pub fn possibly_private(&self, now_us: i64) -> BTreeSet<String> {
-        let started = self.outdoor.iter().filter(|row| row.start_us <= Some(now_us));
-        let latest = BTreeMap::from_iter(started.map(|row| (&row.site, row)));
+impl PrivateRows {
+    pub fn sites(&self) -> BTreeSet<String> {
+        self.0.keys().cloned().collect()
+    }
+
+    /// Returns the sites that have a row here which `others` lack.
+    pub fn sites_beyond(&self, others: &PrivateRows) -> BTreeSet<String> {
         let mut sites = BTreeSet::new();
-        for row in &self.private {
-            let edit = latest.get(&row.site);
-            if edit.is_none_or(|edit| edit.edited_us <= row.edited_us || edit.start_us < row.start_us) {
-                sites.insert(row.site.clone());
+        for (site, counts) in &self.0 {
+            let known = others.0.get(site);
+            if counts.iter().any(|(dates, count)| Some(count) > known.and_then(|known| known.get(dates))) {
+                sites.insert(site.clone());
             }
         }
         sites
@@ -91,12 +80,12 @@ impl StatusColumns {
             site: SiteId::Column(find(schema, "site_id")?),
             status: find(schema, STATUS_COLUMN)?,
             start: find(schema, "from_utc"),
-            edited: find(schema, "edited_utc"),
+            edited: find(schema, site_edits::VERSION),
         })
     }
 
-    /// Adds the statuses in `rows`, which may lack the last columns of the table.
-    pub fn collect(&self, rows: &RecordBatch, statuses: &mut Statuses) -> Result<(), ArrowError> {
+    /// Adds the private ones of `rows`, which may lack the last columns of the table.
+    pub(super) fn collect(&self, rows: &RecordBatch, private: &mut PrivateRows) -> Result<(), ArrowError> {
         let words = strings(rows, self.status)?;
         if words.null_count() == words.len() {
             return Ok(());
@@ -104,20 +93,12 @@ impl StatusColumns {
         let sites = self.site.values(rows)?;
         let starts = times(rows, self.start)?;
         let edited = times(rows, self.edited)?;
-        let mut previous = None;
-        for row in sites.iter().zip(&words).zip(starts.iter().zip(&edited)) {
-            // The readings of a site are usually adjacent.
-            if previous.replace(row) == Some(row) {
-                continue;
+        for ((site, word), dates) in sites.iter().zip(&words).zip(starts.iter().zip(&edited)) {
+            if let Some(site) = site
+                && word.and_then(SiteStatus::from_stored) == Some(SiteStatus::Private)
+            {
+                *private.0.entry(site.to_owned()).or_default().entry(dates).or_default() += 1;
             }
-            let ((Some(site), Some(word)), (start_us, edited_us)) = row else { continue };
-            let Some(status) = SiteStatus::from_stored(word) else { continue };
-            let stated = StatusRow { site: site.to_owned(), start_us, edited_us };
-            if status == SiteStatus::Outdoor {
-                statuses.outdoor.insert(stated.clone());
-            }
-            let set = if status == SiteStatus::Private { &mut statuses.private } else { &mut statuses.others };
-            set.insert(stated);
         }
         Ok(())
     }
@@ -125,7 +106,7 @@ impl StatusColumns {
 
 impl SiteId {
     /// Resolves the site of a declaration, unless `schema` lacks its column.
-    pub fn new(site: &Term, schema: &TableSchema) -> Option<SiteId> {
+    fn new(site: &Term, schema: &TableSchema) -> Option<SiteId> {
         match site {
             Term::Column(name) => find(schema, name).map(SiteId::Column),
             Term::Constant(id) => Some(SiteId::Constant(id.clone())),
@@ -133,25 +114,12 @@ impl SiteId {
     }
 
     /// Returns the ID of each row.
-    pub fn values(&self, rows: &RecordBatch) -> Result<StringArray, ArrowError> {
+    fn values(&self, rows: &RecordBatch) -> Result<StringArray, ArrowError> {
         match self {
             SiteId::Column(index) => strings(rows, *index),
             SiteId::Constant(id) => Ok(StringArray::from_iter_values(std::iter::repeat_n(id, rows.num_rows()))),
         }
     }
-}
-
-/// Returns site edits that make the sites of `rows` private.
-pub fn private_edits(rows: &BTreeSet<StatusRow>) -> RecordBatch {
-    let starts = TimestampMicrosecondArray::from_iter(rows.iter().map(|row| row.start_us));
-    let edited = TimestampMicrosecondArray::from_iter(rows.iter().map(|row| row.edited_us));
-    let columns: [(&str, ArrayRef); 4] = [
-        ("site_id", Arc::new(StringArray::from_iter_values(rows.iter().map(|row| &row.site)))),
-        ("from_utc", Arc::new(starts)),
-        (STATUS_COLUMN, Arc::new(StringArray::from(vec![SiteStatus::Private.name(); rows.len()]))),
-        ("edited_utc", Arc::new(edited)),
-    ];
-    RecordBatch::try_from_iter(columns).expect("the columns have the same length")
 }
 
 fn find(schema: &TableSchema, name: &str) -> Option<usize> {

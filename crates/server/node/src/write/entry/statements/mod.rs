@@ -27,6 +27,7 @@ use overlay_core::api::sql_state::SqlState;
 use overlay_core::api::write::WriteRequest;
 use overlay_core::plural::plural;
 use overlay_core::row_counts::RowCounts;
+use overlay_core::site_edits;
 use overlay_core::{Date, PartitionId, TableSchema, Team};
 use overlay_sql::write::{Action, ColumnChange, WriteStatement};
 use overlay_transport::principal::Principal;
@@ -120,6 +121,13 @@ fn may_execute(caller: &Principal, statement: &WriteStatement, catalog: &TableCa
     keeps_columns && is_caretakers_table(caller, &statement.table, &version.schema)
 }
 
+/// Returns the column and the value that order a new row after the others, if the table holds site edits.
+fn version_of_edit(table: &str, version: &TableVersion) -> Option<(usize, String)> {
+    table.strip_suffix(site_edits::SUFFIX)?;
+    let stats = version.partitions.iter().filter_map(|partition| partition.metadata.stats.as_ref());
+    site_edits::next_version(&version.schema, stats)
+}
+
 impl TableApi {
     /// Executes a statement, or returns its outcome if the change of `request` was already made.
     pub(crate) async fn execute(
@@ -199,7 +207,8 @@ impl Execution<'_> {
                 Recipe::create(new_table, queries).await?
             }
             (Action::Insert { columns, source, on_conflict }, Some(schema)) => {
-                Recipe::insert(schema, columns, source, on_conflict.as_ref(), queries).await?
+                let default = base.and_then(|version| version_of_edit(table, version));
+                Recipe::insert(schema, default, columns, source, on_conflict.as_ref(), queries).await?
             }
             (Action::Update { rows, assignments }, Some(schema)) => {
                 Recipe::update(schema, rows, assignments, queries).await?
@@ -369,11 +378,9 @@ async fn plan<'a>(
         // The log is empty, but flushing it would restore its schema.
         plan = plan.leaving_log(None);
     }
-    plan = plan.with_purpose(match effect {
-        Effect::Update | Effect::Delete | Effect::InsertOrUpdate => Purpose::CorrectRows,
-        Effect::Insert => Purpose::WriteRows,
-        _ => Purpose::Other,
-    });
+    if effect == Effect::Insert {
+        plan = plan.with_purpose(Purpose::WriteRows);
+    }
     Ok(if is_deletion { plan.deleting("DELETE") } else { plan })
 }
 

@@ -88,14 +88,16 @@ impl Recipe {
         Ok(Recipe { added, ..Recipe::new(Effect::Rewrite { converts_key }, schema, vec![query]) })
     }
 
-    /// Returns the steps of `INSERT`.
+    /// Returns the steps of `INSERT`. `default` replaces that of one column, for this statement.
     pub async fn insert(
-        schema: &TableSchema,
+        stored: &TableSchema,
+        default: Option<(usize, String)>,
         names: &[String],
         source: &Source,
         on_conflict: Option<&OnConflict>,
         queries: &dyn Queries,
     ) -> Result<Recipe, Failure> {
+        let schema = &with_default(stored, default)?;
         let (effect, assigned) = match on_conflict {
             Some(clause) => {
                 let assigned = clause.assigned_columns(schema).map_err(invalid)?;
@@ -124,7 +126,7 @@ impl Recipe {
         let position = |column: usize| targets.iter().position(|target| *target == column);
         let is_fixed = |column: &usize| !updated.contains(column) && !key.contains(column);
         let added = if join.is_some() { in_order(schema) } else { (0..schema.columns.len()).map(position).collect() };
-        let typed = with_typed(&with_typed(schema, &targets)?, &updated)?;
+        let typed = with_typed(&with_typed(stored, &targets)?, &updated)?;
         Ok(Recipe {
             added: Some(added),
             fixed_columns: (0..schema.columns.len()).filter(is_fixed).collect(),
@@ -250,6 +252,13 @@ async fn resolve_types(names: Vec<&str>, queries: &dyn Queries) -> Result<Vec<Da
 fn with_typed(schema: &TableSchema, assigned: &[usize]) -> Result<TableSchema, Failure> {
     let mut definition = TableDefinition::clone(schema);
     assigned.iter().for_each(|column| definition.columns[*column].is_untyped = false);
+    TableSchema::new(definition).map_err(|error| invalid(error.to_string().into()))
+}
+
+fn with_default(schema: &TableSchema, default: Option<(usize, String)>) -> Result<TableSchema, Failure> {
+    let Some((column, sql)) = default else { return Ok(schema.clone()) };
+    let mut definition = TableDefinition::clone(schema);
+    definition.columns[column].default = Some(sql.into());
     TableSchema::new(definition).map_err(|error| invalid(error.to_string().into()))
 }
 

@@ -8,16 +8,16 @@ use std::time::Duration;
 use overlay_cluster::consensus::{Attempt, WriteMode};
 use overlay_cluster::tables::{ClosedLog, Retention, Stamp, TableVersion};
 use overlay_cluster::tokens::AccessRole;
+use overlay_core::TableSchema;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
-use overlay_core::{TableSchema, site_edits};
 use overlay_membership::context::CONFIRMATION_TIMEOUT;
 use overlay_storage::log::Changes;
 use overlay_storage::points::{self, Points};
 use tokio::time::Instant;
 
 use super::{Authorized, OPERATION, OpenLog, TableTask};
-use crate::air::write::privacy::statuses::{StatusColumns, Statuses, private_edits};
+use crate::air::write::privacy::review_live_rows;
 use crate::replicas::logs::HORIZON_LEAD_S;
 use crate::write::fence::Fence;
 use crate::write::live::classify::{Access, Classifier, Decision, SERIES_MAX, upsert_fields};
@@ -32,7 +32,7 @@ use crate::write::live::widening::widen_rows;
 use crate::write::live::{CELLS_MAX, cell_count, check_last_change, invalid_rows};
 use crate::write::maintenance::lost_partitions::replace_by_gaps;
 use crate::write::queues::{QueuedWrite, Request, RowWrite, changed_meanwhile};
-use crate::write::transaction::add_site_edits;
+use crate::write::transaction::take_precautions;
 use crate::write::writer::JobSize;
 
 /// The size of the requests at which a group is complete.
@@ -42,8 +42,6 @@ const REQUEST_COST_CELLS: usize = 256;
 /// The maximum number of series in the key indexes of all tables, at about 20 bytes each. A table that exceeds its
 /// share starts a new index.
 const INDEXED_SERIES_MAX: usize = 8 << 20;
-/// The number of site edits up to which new readings add some, so that a faulty gateway leaves room for the operator's.
-const LIVE_EDITS_MAX: u64 = site_edits::ROWS_MAX / 2;
 /// The period to which [`SERIES_MAX`] applies.
 const SERIES_PERIOD: Duration = Duration::from_secs(3600);
 /// How long the start of the retention period is reused, because confirming the time takes a round trip.
@@ -248,7 +246,7 @@ impl TableTask {
             }
             return Ok(decisions);
         };
-        self.record_private_sites(&schema, &changes).await?;
+        self.withdraw_private_sites(&schema, &changes).await?;
 
         if self.log.is_none() {
             Box::pin(self.open_log(schema, Some(&entry.stamp))).await?;
@@ -277,30 +275,14 @@ impl TableTask {
         must_move.then_some((log.entry.id, next_s))
     }
 
-    /// Stores an edit for each site that the written or overwritten readings call private; see [`crate::air::write::privacy`].
-    async fn record_private_sites(&mut self, schema: &TableSchema, changes: &Changes) -> Result<(), Failure> {
-        let Some(columns) = StatusColumns::of_readings(schema) else { return Ok(()) };
-        let mut statuses = Statuses::default();
-        columns.collect(&changes.overwritten, &mut statuses).map_err(invalid_rows)?;
-        let overwrites_status = !statuses.private.is_empty();
-        for rows in changes.results() {
-            columns.collect(&rows, &mut statuses).map_err(invalid_rows)?;
-        }
-        let new = &statuses.private - &self.recorded_statuses;
-        if new.is_empty() {
-            return Ok(());
-        }
-        let catalog = self.catalog();
-        let network = catalog.network_name(&self.queue.table);
-        let edits = catalog.current_version(&site_edits::table_name(&network)).map_or(0, TableVersion::rows);
-        if !overwrites_status && edits + new.len() as u64 > LIVE_EDITS_MAX {
-            return Ok(());
-        }
-        match Box::pin(add_site_edits(&self.writer, &network, private_edits(&new))).await {
-            Ok(()) => self.recorded_statuses.extend(new),
-            Err(failure) if overwrites_status => return Err(failure),
-            // The readings themselves keep the sites private, and a device would not send them again.
-            Err(error) => tracing::warn!(network, %error, "cannot store the status of a private site as an edit"),
+    /// Takes the sites that the written rows call private off their public lists.
+    async fn withdraw_private_sites(&mut self, schema: &TableSchema, changes: &Changes) -> Result<(), Failure> {
+        let table = &self.queue.table;
+        for precautions in review_live_rows(&self.catalog(), table, schema, &changes.results()).map_err(invalid_rows)? {
+            // The rows themselves hide the sites, and a device would not send them again.
+            if let Err(error) = Box::pin(take_precautions(&self.writer, precautions)).await {
+                tracing::warn!(%table, %error, "cannot take a private site off the public list");
+            }
         }
         Ok(())
     }

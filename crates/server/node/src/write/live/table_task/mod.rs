@@ -26,7 +26,6 @@ use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use crate::air::write::privacy::statuses::StatusRow;
 use crate::write::live::key_index::KeyIndex;
 use crate::write::live::lookup::PartitionLoader;
 use crate::write::live::tail::{Segment, Tails};
@@ -74,8 +73,6 @@ pub struct TableTask {
     billed_team: Option<Team>,
     /// The last type that each column could not get. Trying again would read the table, so that waits for a pause.
     refused_types: WiderColumns,
-    /// The private statuses in the readings that this task has stored as site edits, whose limit bounds them.
-    recorded_statuses: BTreeSet<StatusRow>,
 }
 
 /// A log whose unflushed rows are all in the tail.
@@ -133,7 +130,6 @@ impl TableTask {
             expiry: None,
             billed_team: None,
             refused_types: WiderColumns::new(),
-            recorded_statuses: BTreeSet::new(),
         }
     }
 
