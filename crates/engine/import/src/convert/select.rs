@@ -20,6 +20,9 @@ use crate::strings::display_value;
 use crate::{Error, Options, Reject, Select, UNNAMED};
 
 const INTERVAL_COLUMN: &str = "interval_s";
+/// The column that has the constant `site_id`, or null. A select that names an instrument after its file must prefer
+/// this name, or else each file of a site would be another instrument.
+const GIVEN_SITE_COLUMN: &str = "given_site";
 
 /// The result of a select.
 pub struct Selected {
@@ -45,9 +48,11 @@ pub fn run(
     let intervals = is_wanted(INTERVAL_COLUMN).then(|| Intervals::survey(&staged, targets, settings)).transpose()?;
     let intervals_s = intervals.as_ref().map(Intervals::distinct).unwrap_or_default();
     let texts = |text: fn(&SourceFile) -> Option<&str>| Arc::new(StringArray::from_iter(inputs.files.iter().map(text)));
+    let given_site = settings.spec.constants.get("site_id");
     let mut extras: Vec<(&str, ArrayRef)> = vec![
         (FILE_NAME_COLUMN, texts(|file| (file.name != UNNAMED).then(|| file.base_name()))),
         (PREAMBLE_COLUMN, texts(|file| Some(&file.preamble))),
+        (GIVEN_SITE_COLUMN, Arc::new(StringArray::from_iter(inputs.files.iter().map(|_| given_site)))),
     ];
     extras.retain(|(name, _)| is_wanted(name));
     let fields = targets.iter().map(|target| Field::new(&target.name, target.data_type.clone(), true));

@@ -22,7 +22,8 @@ const BAD_POSITION: &str = "has_impossible_coordinate";
 /// The columns that a select must return, besides one of the times.
 const REQUIRED: [&str; 4] = ["site_id", "parameter", "value", "unit"];
 
-/// The columns that a constant of the spec replaces.
+/// The columns that a constant of the spec replaces. An instrument that a file names keeps its ID, because a site can
+/// have several.
 pub const REPLACEABLE: [&str; 2] = ["source", "site_id"];
 
 /// The other columns, with their values if a select omits them.
