@@ -135,6 +135,19 @@ class Samples(unittest.TestCase):
         self.assertEqual([(hours > 90, difference < 1e-9) for hours, difference in rows], [(True, True)] * 2, rows)
         self.check_daily("openaq_daily", "SELECT * FROM openaq", -7)
 
+    def test_every_bad_file_among_those_of_a_preset_is_named(self):
+        for position, page in enumerate(["0.csv", "2.csv"]):
+            directory = self.node.dir / f"scraped{position}"
+            directory.mkdir()
+            for number in range(7):
+                value = "12" if number in (3, 5) else "12\n"
+                (directory / f"{number}.csv").write_text(f"time_stamp,sensor_index,pm2.5_atm\n1719792000,{number},{value}")
+            for name in page, "6.csv":
+                (directory / name).write_text("<html>\n<p>Please try again later</p>\n</html>\n")
+            named = re.findall(r"\d\.csv", self.node.run("import", directory.name, code=1))
+            # The rows can be checked only if the first file has the layout.
+            self.assertEqual(named, [page, "3.csv", "5.csv", "6.csv"] if position else [page, "6.csv"])
+
     def test_damaged_files_change_nothing(self):
         seed = int(os.environ.get("SEED", random.randrange(2**32)))
         generator = random.Random(seed)

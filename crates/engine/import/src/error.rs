@@ -13,6 +13,8 @@ pub struct Error {
     pub hint: Option<String>,
     /// Whether the message names the preset of the import.
     pub(crate) names_preset: bool,
+    /// Whether the message names the file in which the error occurred.
+    pub(crate) names_file: bool,
 }
 
 /// The class of an [`Error`].
@@ -36,8 +38,13 @@ impl Error {
         self.kind == ErrorKind::Usage
     }
 
+    /// Returns whether the content of the input or the spec is at fault.
+    pub(crate) fn is_about_input(&self) -> bool {
+        matches!(self.kind, ErrorKind::Input | ErrorKind::Usage)
+    }
+
     pub(crate) fn new(kind: ErrorKind, message: impl Into<String>) -> Error {
-        Error { kind, message: message.into(), hint: None, names_preset: false }
+        Error { kind, message: message.into(), hint: None, names_preset: false, names_file: false }
     }
 
     pub(crate) fn usage(message: impl Into<String>) -> Error {
@@ -49,12 +56,17 @@ impl Error {
     }
 
     pub(crate) fn unreadable(name: &str, cause: impl Display) -> Error {
-        Error::input(format!("cannot read {name}: {cause}"))
+        Error::input(format!("cannot read {name}: {cause}")).naming_file()
     }
 
     pub(crate) fn storage(cause: impl Display) -> Error {
         Error::new(ErrorKind::Storage, format!("cannot use the temporary files of the import: {cause}"))
             .with_hint("check the free space in the temporary directory, or set TMPDIR (TMP on Windows)")
+    }
+
+    /// Declares that the message names its file.
+    pub(crate) fn naming_file(self) -> Error {
+        Error { names_file: true, ..self }
     }
 
     pub(crate) fn with_hint(self, hint: impl Into<String>) -> Error {

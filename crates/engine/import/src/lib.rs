@@ -15,7 +15,7 @@
 //!   a `preset`, that completes the spec, as do the table's `stored_options`.
 //! - `values`, `strings`, `sql_types` and `names` handle single values, text columns, types and column names.
 //! - `pipeline` runs jobs in parallel, and `spool` holds rows between phases. It overflows to a temporary file.
-//! - `rejects` collects bad rows, and `error` describes a failed import.
+//! - `rejects` collects bad rows, `bad_files` the errors of single files, and `error` describes a failed import.
 //!
 //! [`open_in_place`] skips all phases for a Parquet file that is only queried.
 //!
@@ -42,6 +42,7 @@
 //! # Ok::<(), overlay_import::Error>(())
 //! ```
 
+mod bad_files;
 mod convert;
 mod error;
 mod in_place;
@@ -72,6 +73,7 @@ use overlay_storage::replicas::IMPORTED_DATASET_NAME;
 use overlay_storage::{PartitionDir, PartitionDirWriter};
 use xxhash_rust::xxh3::Xxh3;
 
+use crate::bad_files::BadFiles;
 use crate::convert::{repeated_hour, select};
 use crate::plan::{Plan, layout, time_options};
 use crate::preset::Recognizer;
@@ -123,13 +125,19 @@ pub struct Prepared {
 /// from an asynchronous task or from a thread of that pool.
 ///
 /// # Errors
-/// See [`ErrorKind`]. Bad rows are not errors; they are counted in the report.
+/// See [`ErrorKind`]. The error lists the files that are at fault. Bad rows are not errors; they are counted in the report.
 pub fn prepare(inputs: Vec<Input>, options: &Options) -> Result<Prepared, Error> {
     let recognizer = Recognizer::new(options)?;
     let mut settings = Arc::new(Settings::new(recognizer.preset(), None, options)?);
-    prepare_with(inputs, recognizer, options, &mut settings).map_err(|error| {
+    let bad_files = BadFiles::default();
+    prepare_with(inputs, recognizer, options, &mut settings, &bad_files).map_err(|error| {
+        // The import goes on without a bad file, which may cause further errors.
+        let error = match bad_files.check() {
+            Err(cause) if error.is_about_input() => cause,
+            _ => error,
+        };
         match settings.spec.preset.as_ref().map(Preset::to_string) {
-            Some(layout) if matches!(error.kind, ErrorKind::Input | ErrorKind::Usage) && !error.names_preset => {
+            Some(layout) if error.is_about_input() && !error.names_preset => {
                 Error { message: format!("{layout}: {error}"), ..error }
             }
             _ => error,
@@ -142,12 +150,14 @@ fn prepare_with(
     recognizer: Recognizer,
     options: &Options,
     settings: &mut Arc<Settings>,
+    bad_files: &BadFiles,
 ) -> Result<Prepared, Error> {
     let spool = Spool::new(options);
     let dir = tempfile::Builder::new().prefix("overlay-import-").tempdir_in(options.temp_dir());
     let dir = dir.map_err(Error::storage)?;
     let companion = options.for_companion();
-    let (mut staged, inputs) = read::read(inputs, recognizer, options, companion.as_ref(), settings, &spool)?;
+    let (mut staged, inputs) =
+        read::read(inputs, recognizer, options, companion.as_ref(), settings, &spool, bad_files)?;
     let is_for_companion = inputs.is_for_companion;
     let options = match &companion {
         Some(companion) if is_for_companion => companion,
@@ -174,11 +184,13 @@ fn prepare_with(
         Note::new(format!("Inferred from the values: {}.", inferred.spec.to_toml().trim_end().replace('\n', ", ")))
     }));
     let mut import = Import { options, settings, inputs: &inputs, existing: target.as_ref(), summary };
-    let mut log = RejectLog::new(options, settings.spec.preset.is_some() && !options.allows_rejects);
+    let is_strict = settings.spec.preset.is_some() && !options.allows_rejects;
+    let mut log = RejectLog::new(options, is_strict.then_some(bad_files));
     let (schema, buckets) = match existing {
         Some(schema) if staged.rows + staged.rejected_rows() == 0 => (schema.clone(), None),
         _ => import.distribute(staged, spool, &mut log).map(|(schema, buckets)| (schema, Some(buckets)))?,
     };
+    bad_files.check()?;
 
     let mut summary = import.summary;
     let unstated_columns = buckets.as_ref().map(|buckets| buckets.unstated.clone()).unwrap_or_default();
@@ -224,7 +236,7 @@ impl Import<'_> {
         &mut self,
         staged: Staged,
         spool: Spool,
-        log: &mut RejectLog,
+        log: &mut RejectLog<'_>,
     ) -> Result<(TableSchema, Buckets), Error> {
         let Import { options, settings, inputs, existing, .. } = *self;
         self.summary.report.rows_read = staged.rows + staged.rejected_rows();

@@ -8,10 +8,11 @@ use std::sync::Arc;
 use arrow::array::{ArrayRef, AsArray, StringArray, UInt64Array};
 use arrow::datatypes::UInt64Type;
 
+use crate::bad_files::{BadFiles, LISTED_FILES_MAX};
 use crate::spool::{Spool, Stored};
 use crate::{Error, ErrorKind, Options, Reject, Report, UNNAMED};
 
-/// The number of rejects in a report.
+/// The number of rejects in a report, besides the first of each further file.
 const REPORTED_MAX: usize = 5;
 
 /// The number of characters that are kept of a value or a reason.
@@ -56,36 +57,41 @@ pub fn load(stored: &Stored) -> Result<Vec<Reject>, Error> {
 }
 
 /// The rejects of an import.
-pub struct RejectLog {
+pub struct RejectLog<'a> {
     path: Option<PathBuf>,
     temp_dir: PathBuf,
     pending: Option<BufWriter<File>>,
     first: Vec<Reject>,
     count: u64,
-    /// Whether the first reject fails the import.
-    is_strict: bool,
+    /// The number of files in `first`.
+    file_count: usize,
+    /// The recipient of each file's first reject, if rejects fail the import.
+    bad_files: Option<&'a BadFiles>,
 }
 
-impl RejectLog {
-    pub fn new(options: &Options, is_strict: bool) -> RejectLog {
+impl<'a> RejectLog<'a> {
+    pub fn new(options: &Options, bad_files: Option<&'a BadFiles>) -> RejectLog<'a> {
         let path = options.rejects_path.clone().filter(|_| !options.dry_run);
-        RejectLog { path, temp_dir: options.temp_dir(), pending: None, first: Vec::new(), count: 0, is_strict }
+        let temp_dir = options.temp_dir();
+        RejectLog { path, temp_dir, pending: None, first: Vec::new(), count: 0, file_count: 0, bad_files }
     }
 
+    /// Logs a reject. Those of one file must be consecutive.
     pub fn add(&mut self, file: &str, mut reject: Reject) -> Result<(), Error> {
         reject.file = file.to_owned();
-        if self.is_strict {
-            if file == UNNAMED && reject.column == "site_id" {
-                return Err(Error::input(reject.to_string()).with_hint(
-                    "if the site is named after the file, pass its file_name; preset=none keeps the file's own columns",
-                ));
-            }
-            return Err(Error::input(reject.to_string())
-                .with_hint("nothing was changed; repair the file, or pass --rejects FILE to import its other rows"));
+        if let Some(bad_files) = self.bad_files {
+            let hint = if file == UNNAMED && reject.column == "site_id" {
+                "if the site is named after the file, pass its file_name; preset=none keeps the file's own columns"
+            } else {
+                "nothing was changed; repair the file, or pass --rejects FILE to import its other rows"
+            };
+            return bad_files.record(file, Err(Error::input(reject.to_string()).naming_file().with_hint(hint)));
         }
         self.write(&reject).map_err(Error::storage)?;
         self.count += 1;
-        if self.first.len() < REPORTED_MAX {
+        let is_new_file = self.first.last().is_none_or(|last| last.file != file);
+        if self.first.len() < REPORTED_MAX || (is_new_file && self.file_count < LISTED_FILES_MAX) {
+            self.file_count += usize::from(is_new_file);
             self.first.push(reject);
         }
         Ok(())

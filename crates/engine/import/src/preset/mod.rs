@@ -13,12 +13,14 @@ pub mod columns;
 pub mod intervals;
 pub mod readings;
 
+use std::collections::BTreeMap;
 use std::str::FromStr;
 use std::sync::LazyLock;
 
 use regex::{Regex, RegexBuilder};
 
 use self::columns::Patterns;
+use crate::bad_files::BadFiles;
 use crate::rejects::shorten;
 use crate::{Error, ImportSpec, Note, Options, Preset, PresetChoice, names, stored_options};
 
@@ -147,6 +149,8 @@ pub struct Recognizer {
     is_decided: bool,
     /// The labels from which a table with a companion takes its time. A file that has them is one of the table's own.
     own_labels: Option<Vec<String>>,
+    /// The names of the examined files, by the description of their layout.
+    files: BTreeMap<String, Vec<String>>,
 }
 
 impl Recognizer {
@@ -171,6 +175,7 @@ impl Recognizer {
             is_decided: chosen.is_some(),
             chosen,
             own_labels,
+            files: BTreeMap::new(),
         })
     }
 
@@ -192,6 +197,7 @@ impl Recognizer {
             self.candidates = &[];
         }
         let found = self.chosen.iter().chain(self.candidates).find(|layout| layout.matches(start, &labels));
+        self.files.entry(describe(found)).or_default().push(name.to_owned());
         if !self.is_decided {
             self.chosen = found.cloned();
             self.is_decided = true;
@@ -209,23 +215,45 @@ impl Recognizer {
                 ))
             }));
         }
-        let found = found.map(|layout| &layout.preset);
-        let expected = self.chosen.as_ref().map(|layout| &layout.preset);
-        if found == expected || (self.is_stated && found.is_none()) {
+        let expected = self.chosen.as_ref();
+        let is_expected = found.map(|layout| &layout.preset) == expected.map(|layout| &layout.preset);
+        if is_expected || (self.is_stated && found.is_none()) {
             return Ok(None);
         }
-        let describe = |preset: Option<&Preset>| {
-            preset.map_or("an unknown layout".to_owned(), |preset| format!("the layout {preset}"))
-        };
         let found = describe(found);
         let line = shorten(line);
         let context = match expected {
             Some(_) => format!("expected {}, but found {found}", describe(expected)),
             None => format!("found {found}, which the earlier files do not have"),
         };
-        let error = Error::input(format!("{name}:1: {context}: {line:?}"));
-        Err(Error { names_preset: expected.is_some(), ..error }.with_hint(
-            "import each layout with a command of its own and without --preset, or pass --preset none to keep the files' columns",
-        ))
+        Err(layout_error(format!("{name}:1: {context}: {line:?}")))
     }
+
+    /// Moves the errors to the files without the most common layout, if the first file is one of them. It decides the
+    /// layout, but may itself be the bad one.
+    pub fn blame_minority(&self, bad_files: &BadFiles) {
+        let Some((usual, most)) = self.files.iter().max_by_key(|(_, names)| names.len()) else { return };
+        let first = describe(self.chosen.as_ref());
+        // Of equally common layouts, `usual` is a known one.
+        let wins_tie = self.chosen.is_some() && self.files.get(&first).is_some_and(|names| names.len() == most.len());
+        if self.is_stated || first == *usual || wins_tie {
+            return;
+        }
+        for (layout, names) in &self.files {
+            for name in names {
+                let error = || layout_error(format!("{name}: found {layout}, but other files have {usual}"));
+                bad_files.set(name, (layout != usual).then(error));
+            }
+        }
+    }
+}
+
+fn describe(layout: Option<&Layout>) -> String {
+    layout.map_or("an unknown layout".to_owned(), |layout| format!("the layout {}", layout.preset))
+}
+
+fn layout_error(message: String) -> Error {
+    Error { names_preset: true, ..Error::input(message) }.naming_file().with_hint(
+        "import each layout with a command of its own and without --preset, or pass --preset none to keep the files' columns",
+    )
 }

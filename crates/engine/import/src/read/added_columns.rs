@@ -35,12 +35,14 @@ pub fn values(file: &SourceFile, profiles: &[Profile], settings: &Settings) -> R
         };
         let Some(value) = value else {
             return Err(Error::usage(format!("the name of {} gives no value for the column {name:?}", file.name))
+                .naming_file()
                 .with_hint("check the expression of --file-column, or state the value with --constant"));
         };
         added.push((name.clone(), value.to_owned()));
     }
     match added.iter().find(|(name, _)| name.trim().is_empty() || is_in_file(name)) {
         Some((name, _)) => Err(Error::usage(format!("cannot add a column named {name:?} to {}", file.name))
+            .naming_file()
             .with_hint("choose a name that the file does not have")),
         None => Ok(added),
     }

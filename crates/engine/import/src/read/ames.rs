@@ -242,5 +242,6 @@ fn unit_s(description: &str, date: NaiveDate, is_icartt: bool) -> Option<f64> {
 
 fn invalid(name: &str, line: u64, reason: &str) -> Error {
     Error::input(format!("{name}:{line}: cannot read this ICARTT or NASA Ames file: {reason}"))
+        .naming_file()
         .with_hint("correct the file, or pass --skip-lines to read it as plain text without its header")
 }

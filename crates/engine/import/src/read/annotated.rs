@@ -131,6 +131,7 @@ impl Block {
     ) -> Result<Vec<Reject>, Error> {
         let unsuitable = || {
             Error::usage(format!("{name} lacks _measurement, _field, _time, or _value with a field's #datatype"))
+                .naming_file()
                 .with_hint("import it as an ordinary table, with --table and without --database")
         };
         let value_type = self.header.iter().zip(&self.types).find(|(label, _)| *label == "_value");

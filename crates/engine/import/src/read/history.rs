@@ -93,7 +93,7 @@ impl<'a> History<'a> {
                 "{} repeats the rows of an earlier file, and the table has no key to recognize them by",
                 file.name
             );
-            return Err(Error::usage(message).with_hint(
+            return Err(Error::usage(message).naming_file().with_hint(
                 "import all files with --replace and a --key, such as the sensor or just the time column; \
                  a file may then grow or change",
             ));
@@ -150,5 +150,6 @@ fn tagged(digest: u64, tag: &str) -> u64 {
 
 fn other_options(file: &SourceFile) -> Error {
     Error::usage(format!("{} was imported before with other options, and its rows are still in the table", file.name))
+        .naming_file()
         .with_hint("add --replace, which discards all rows of the table, and name all of its files")
 }

@@ -48,6 +48,7 @@ use self::shape::{Rows, Shaped, shape_input};
 use self::source::{Content, Meter, Visitor, charge, read_error};
 use self::staged::Staged;
 use self::text::{Chunk, Chunks};
+use crate::bad_files::BadFiles;
 use crate::pipeline::{BLOCK_JOB_BYTES, Pipeline};
 use crate::preset::Recognizer;
 use crate::preset::columns::Headings;
@@ -126,7 +127,7 @@ impl SourceFile {
 }
 
 /// Reads all inputs. Replaces `settings` with those that suit the first file. If that yields readings, the options for
-/// the `companion` table apply.
+/// the `companion` table apply. The result omits the files that are added to `bad_files`.
 pub fn read(
     inputs: Vec<Input>,
     recognizer: Recognizer,
@@ -134,6 +135,7 @@ pub fn read(
     companion: Option<&Options>,
     settings: &mut Arc<Settings>,
     spool: &Spool,
+    bad_files: &BadFiles,
 ) -> Result<(Staged, Inputs), Error> {
     let meter = Meter::default();
     let mut reader = Reader {
@@ -145,20 +147,25 @@ pub fn read(
         is_first_file: true,
         history: History::new(options),
         meter: &meter,
+        bad_files,
         pipeline: Pipeline::new(),
+        submitted_file: String::new(),
+        consumed_file: String::new(),
         unfinished: None,
         current: Staged::default(),
         staged: Staged::default(),
         inputs: Inputs::default(),
     };
-    source::visit(inputs, options, &meter, &mut reader)?;
+    source::visit(inputs, options, &meter, bad_files, &mut reader)?;
     if let Some(points) = options.points.as_ref().filter(|points| !points.lock().key_files.is_empty()) {
+        bad_files.check()?;
         points.lock().finish().map_err(Error::storage)?;
         return Err(line_protocol_error("the input"));
     }
-    while let Some(step) = reader.pipeline.pop() {
-        reader.consume(step?)?;
+    while let Some((name, step)) = reader.pipeline.pop() {
+        reader.take_result(name, step)?;
     }
+    reader.recognizer.blame_minority(bad_files);
     Ok((reader.staged, Inputs { bytes: meter.read.get(), digests: reader.history.added, ..reader.inputs }))
 }
 
@@ -171,7 +178,12 @@ struct Reader<'a> {
     history: History<'a>,
     spool: &'a Spool,
     meter: &'a Meter,
-    pipeline: Pipeline<Result<Step, Error>>,
+    bad_files: &'a BadFiles,
+    /// The result of each job, with the name of its file.
+    pipeline: Pipeline<(String, Result<Step, Error>)>,
+    /// The names of the file that is being read, and of the file whose results are being consumed.
+    submitted_file: String,
+    consumed_file: String,
     /// The record that the last chunk ended in.
     unfinished: Option<Chunk>,
     /// The blocks of the file whose results are being consumed.
@@ -198,6 +210,7 @@ enum Step {
 impl Visitor for Reader<'_> {
     fn file(&mut self, mut content: Content<'_>) -> Result<(), Error> {
         let name = content.name.clone();
+        self.submitted_file.clone_from(&name);
         let head = content.head.clone();
         let mut file = SourceFile { name: name.clone(), ..SourceFile::default() };
         match self.settings.spec.format.or_else(|| evident_format(&name, &head)) {
@@ -251,6 +264,7 @@ impl Visitor for Reader<'_> {
 
     fn workbook(&mut self, content: &Content<'_>, bytes: File) -> Result<(), Error> {
         let name = &content.name;
+        self.submitted_file.clone_from(name);
         let is_xls = content.head.starts_with(workbook::XLS_MAGIC);
         let workbook::Converted { text, other_sheets, note } =
             workbook::to_csv(name, bytes, is_xls, self.settings.chosen.sheet.as_deref(), self.options)?;
@@ -270,6 +284,7 @@ impl Visitor for Reader<'_> {
     }
 
     fn batches(&mut self, batches: Box<dyn RecordBatchReader + Send>) -> Result<(), Error> {
+        UNNAMED.clone_into(&mut self.submitted_file);
         // A program that uploads a frame expects the same names back.
         self.read_batches(UNNAMED, batches, false)?;
         self.submit(|_| Ok(Step::EndOfFile(SourceFile { name: UNNAMED.to_owned(), ..SourceFile::default() })))
@@ -282,6 +297,7 @@ impl Reader<'_> {
             let points = points.lock();
             if points.is_required || !points.key_files.is_empty() {
                 return Err(Error::usage(format!("{} is not line protocol", file.name))
+                    .naming_file()
                     .with_hint("import it by itself, with --table and without --database or --precision"));
             }
         }
@@ -317,6 +333,7 @@ impl Reader<'_> {
         let reason = format!("no column matches {}", spec.columns[name].as_slice().join(" and "));
         let reject = Reject { file: file.to_owned(), ..Reject::new(line as u64, "", &labels.join(","), &reason) };
         Err(Error::input(reject.to_string())
+            .naming_file()
             .with_hint("restore the header, edit [columns] in a copy of the spec, or pass --preset none"))
     }
 
@@ -477,12 +494,28 @@ impl Reader<'_> {
     }
 
     fn submit(&mut self, job: impl FnOnce(&Settings) -> Result<Step, Error> + Send + 'static) -> Result<(), Error> {
-        while let Some(step) = self.pipeline.make_room(BLOCK_JOB_BYTES) {
-            self.consume(step?)?;
+        while let Some((name, step)) = self.pipeline.make_room(BLOCK_JOB_BYTES) {
+            self.take_result(name, step)?;
         }
         let settings = Arc::clone(self.settings);
-        self.pipeline.push(BLOCK_JOB_BYTES, move || job(&settings));
+        let name = self.submitted_file.clone();
+        self.pipeline.push(BLOCK_JOB_BYTES, move || (name, job(&settings)));
         Ok(())
+    }
+
+    /// Consumes the result of a job for the file `name`, unless that has failed.
+    fn take_result(&mut self, name: String, step: Result<Step, Error>) -> Result<(), Error> {
+        if self.bad_files.contains(&name) {
+            return Ok(());
+        }
+        if name != self.consumed_file {
+            // A file that has failed leaves its first blocks behind.
+            self.current = Staged::default();
+            self.unfinished = None;
+            self.consumed_file = name;
+        }
+        let result = step.and_then(|step| self.consume(step));
+        self.bad_files.record(&self.consumed_file, result)
     }
 
     fn consume(&mut self, step: Step) -> Result<(), Error> {
@@ -524,6 +557,7 @@ impl Reader<'_> {
 
 fn line_protocol_error(name: &str) -> Error {
     Error::input(format!("{name} is InfluxDB line protocol"))
+        .naming_file()
         .with_hint("give it to overlay import without other formats or --watch, or send it to /write")
 }
 

@@ -71,6 +71,7 @@ pub fn find<'a>(name: &str, text: &'a [u8], path: Option<&str>) -> Result<Option
     let note = match path {
         Some(path) if !is_named(&records) => {
             return Err(Error::usage(format!("{name} has no records at {path:?}"))
+                .naming_file()
                 .with_hint(format!("pass --records {:?}", records.path)));
         }
         None if !others.is_empty() => {

@@ -64,6 +64,7 @@ fn convert(name: &str, file: File, is_xls: bool, wanted: Option<&str>, options: 
     if let Some(wanted) = wanted {
         let index = names::find(listed(), wanted).ok_or_else(|| {
             Error::usage(format!("{name} has no sheet {wanted:?}"))
+                .naming_file()
                 .with_hint(format!("pass --sheet with one of {:?}", Vec::from_iter(listed())))
         })?;
         for sheet in visible.filter(|sheet| sheet.name != sheets[index].name) {

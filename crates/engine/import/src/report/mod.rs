@@ -21,6 +21,8 @@ use serde::Serialize;
 
 pub use note::Note;
 
+use crate::bad_files::LISTED_FILES_MAX;
+
 /// The outcome of an import.
 ///
 /// Invariant: `rows_read == rows_accepted + rows_rejected + rows_filtered`.
@@ -66,7 +68,7 @@ pub struct Report {
     pub rows_filtered: u64,
     /// The accepted rows that were replaced by a later row of this import with the same key. A dry run reports 0.
     pub rows_duplicate: u64,
-    /// The first few rejected rows.
+    /// The first few rejected rows, and the first of each further file, for up to 20 files.
     pub rejects: Vec<Reject>,
     /// The file with all rejected rows, if one was written.
     pub rejects_path: Option<PathBuf>,
@@ -156,6 +158,10 @@ impl fmt::Display for Report {
                     self.skipped_files[0]
                 ),
             );
+        }
+        if self.files > 1 && !self.empty_files.is_empty() {
+            let listed = &self.empty_files[..self.empty_files.len().min(LISTED_FILES_MAX)];
+            add("No rows:", format!("{}: {}", plural(self.empty_files.len(), "file"), listed.join(", ")));
         }
         let filtered =
             if self.rows_filtered > 0 { format!(" + {} filtered", self.rows_filtered) } else { String::new() };

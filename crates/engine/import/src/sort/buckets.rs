@@ -74,7 +74,7 @@ impl Buckets {
         inputs: &Inputs,
         (settings, options): (&Arc<Settings>, &Options),
         spool: Spool,
-        log: &mut RejectLog,
+        log: &mut RejectLog<'_>,
     ) -> Result<Buckets, Error> {
         let slices = staged.slices(plan.targets.len());
         let total_rows = staged.rows;

@@ -81,6 +81,45 @@ fn expands_directories_and_patterns() {
 }
 
 #[test]
+fn one_error_names_every_bad_file() {
+    let spec = "names = ['a', 'b']\nheader = false\ndelimiter = ','\nfile_columns = { n = '[0-9]' }";
+    let archive = zip(&[("3.csv", b"<html>\n"), ("4.csv", b"4,4\n"), ("5.csv", b"\0\x01\x02")]);
+    let inputs = vec![
+        file("1.csv", "1,1\n"),
+        file("page2.csv", "<html>\n"),
+        file("all.zip", archive),
+        file("cut6.csv.gz", &gzip(TEXT)[..20]),
+        file("unnumbered.csv", "7,7\n"),
+        file("8.csv", "8,8\n"),
+    ];
+    let message = prepare(inputs, &options(spec)).unwrap_err().message;
+    let lines = Vec::from_iter(message.lines());
+    assert_eq!((lines[0], lines.len()), ("5 files cannot be imported:", 6), "{message}");
+    for name in ["page2.csv", "all.zip/3.csv", "all.zip/5.csv", "cut6.csv.gz", "unnumbered.csv"] {
+        assert_eq!(message.matches(name).count(), 1, "{name}: {message}");
+    }
+    let missing = ["absent1", "absent2"].map(|name| Input::Location(name.to_owned()));
+    assert!(prepare(missing.into(), &options("")).unwrap_err().message.contains("absent2"));
+}
+
+#[test]
+fn at_most_twenty_files_are_listed() {
+    let files = |count: usize, text: fn(usize) -> String| {
+        Vec::from_iter((0..count).map(|number| file(&format!("{number:02}.csv"), text(number))))
+    };
+    for (count, end) in [(20, "19.csv: it is not CSV, JSON, Excel, Parquet or Arrow data"), (21, "and 1 more")] {
+        let message = prepare(files(count, |_| "\0\x01\x02".to_owned()), &options("")).unwrap_err().message;
+        assert!(message.ends_with(end), "{message}");
+    }
+    let ragged = files(21, |number| format!("a,b\n{number},1\n{number},2\n{}", "1,2,3\n".repeat(6)));
+    let report = prepare(ragged, &options("header = true\nskip_lines = 0")).unwrap().report;
+    assert_eq!((report.rejects.len(), report.rejects[23].file.as_str()), (24, "19.csv"));
+    let empty = files(22, |number| if number == 0 { "a,b\n1,2\n".to_owned() } else { format!("error{number}\n") });
+    let text = prepare(empty, &options("header = true")).unwrap().report.to_string();
+    assert!(text.contains("21 files: 01.csv, ") && text.contains("20.csv\n"), "{text}");
+}
+
+#[test]
 fn downloads_over_http() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}/data.csv?token=secret", listener.local_addr().unwrap());

@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 use arrow::array::RecordBatchReader;
 use xxhash_rust::xxh3::Xxh3;
 
+use crate::bad_files::BadFiles;
 use crate::read::workbook::{XLS_MAGIC, XLSX_MEMBER};
 use crate::{Error, ErrorKind, Input, Options};
 
@@ -107,32 +108,41 @@ pub fn read_error(name: &str, error: io::Error) -> Error {
     error.downcast::<Error>().unwrap_or_else(|error| Error::unreadable(name, error))
 }
 
-/// Passes everything in `inputs` to the visitor, in order. Local locations are checked before anything is read.
-pub fn visit(inputs: Vec<Input>, options: &Options, meter: &Meter, visitor: &mut dyn Visitor) -> Result<(), Error> {
+/// Passes everything in `inputs` to the visitor, in order, and continues after an error of one file. Local locations are
+/// checked before anything is read.
+pub fn visit(
+    inputs: Vec<Input>,
+    options: &Options,
+    meter: &Meter,
+    bad_files: &BadFiles,
+    visitor: &mut dyn Visitor,
+) -> Result<(), Error> {
     let mut listed: Vec<(Input, Vec<PathBuf>)> = Vec::new();
     let mut total = Some(0);
     for input in inputs {
-        let paths = match &input {
-            Input::Location(location) if !files::is_url(location) => match files::list_files(location)? {
-                paths if paths.is_empty() => return Err(Error::input(format!("{location} has no files to import"))),
-                paths => paths,
-            },
-            _ => Vec::new(),
-        };
+        let mut paths = Vec::new();
+        if let Input::Location(location) = &input
+            && !files::is_url(location)
+        {
+            bad_files.record(location, list_nonempty(location).map(|found| paths = found))?;
+        }
         let size = |path: &PathBuf| path.metadata().ok().filter(|file| file.is_file()).map(|file| file.len());
         let bytes = paths.iter().map(size).sum::<Option<u64>>().filter(|_| !paths.is_empty());
         total = total.zip(bytes).map(|(total, bytes)| total + bytes);
         listed.push((input, paths));
     }
+    bad_files.check()?;
     meter.total.set(total);
 
     let is_single = listed.len() == 1;
-    let mut opener = Opener { options, meter, visitor };
+    let mut opener = Opener { options, meter, bad_files, visitor };
     for (input, paths) in listed {
         match input {
             Input::Location(url) if files::is_url(&url) => {
                 let on_size = |bytes| meter.total.set(is_single.then_some(bytes));
-                remote::download(&url, options, &on_size, &mut |name, reader| opener.open(name, reader, None))?;
+                let result =
+                    remote::download(&url, options, &on_size, &mut |name, reader| opener.open(name, reader, None));
+                bad_files.record(&url, result.map_err(Error::naming_file))?;
             }
             Input::Location(_) => paths.iter().try_for_each(|path| opener.open_path(path))?,
             Input::Reader { name, mut reader } => opener.open(name, &mut reader, None)?,
@@ -142,23 +152,36 @@ pub fn visit(inputs: Vec<Input>, options: &Options, meter: &Meter, visitor: &mut
     Ok(())
 }
 
+fn list_nonempty(location: &str) -> Result<Vec<PathBuf>, Error> {
+    let paths = files::list_files(location)?;
+    if paths.is_empty() {
+        return Err(Error::input(format!("{location} has no files to import")).naming_file());
+    }
+    Ok(paths)
+}
+
 struct Opener<'a> {
     options: &'a Options,
     meter: &'a Meter,
+    bad_files: &'a BadFiles,
     visitor: &'a mut dyn Visitor,
 }
 
 impl Opener<'_> {
     fn open_path(&mut self, path: &Path) -> Result<(), Error> {
         let name = path.display().to_string();
-        let mut file = File::open(path).map_err(|error| Error::unreadable(&name, error))?;
+        let mut file = match File::open(path) {
+            Ok(file) => file,
+            Err(error) => return self.bad_files.record(&name, Err(Error::unreadable(&name, error))),
+        };
         let local = if path.is_file() { file.try_clone().ok() } else { None };
         self.open(name, &mut file, local)
     }
 
     fn open(&mut self, name: String, reader: &mut dyn Read, local: Option<File>) -> Result<(), Error> {
         let read = &self.meter.read;
-        self.unpack(name, &mut Observed(reader, |bytes| read.set(read.get() + bytes)), local, 0)
+        let result = self.unpack(name.clone(), &mut Observed(reader, |bytes| read.set(read.get() + bytes)), local, 0);
+        self.bad_files.record(&name, result)
     }
 
     fn unpack(&mut self, name: String, reader: &mut dyn Read, local: Option<File>, layers: usize) -> Result<(), Error> {
@@ -234,7 +257,9 @@ impl Opener<'_> {
                 let share = (position as f64 / size as f64 * compressed as f64) as u64;
                 read.set(done.saturating_add(share).min(end));
             });
-            self.unpack(format!("{name}/{path}"), &mut reader, None, layers)?;
+            let member_name = format!("{name}/{path}");
+            let result = self.unpack(member_name.clone(), &mut reader, None, layers);
+            self.bad_files.record(&member_name, result)?;
             done = done.saturating_add(compressed);
         }
         read.set(end);
