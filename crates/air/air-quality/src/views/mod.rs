@@ -213,7 +213,7 @@ static ANNUAL: LazyLock<TableSchema> = LazyLock::new(|| {
         field("samples", DataType::Int32, "number of valid hours or days"),
         field("years", DataType::Int32, "number of years over which the statistic is averaged"),
         field("unrounded", DataType::Float64, "the statistic before it is rounded; a year's count of unrounded values"),
-        field("at_least", DataType::Float64, "lower bound of a mean of years, if only that exceeds the limit"),
+        field("at_least", DataType::Float64, "lower bound of the statistic, if only that exceeds the limit"),
         field("level", DataType::Float64, "the limit's concentration, above which a count includes an hour or day"),
         field("level_unit", dictionary_type(), "unit of level"),
         field("limit_name", dictionary_type(), "name of the limit"),

@@ -23,6 +23,8 @@ pub struct Figure {
     pub value: Option<f64>,
     /// The value that the statistic reaches whatever the missing values are, if there is one.
     pub at_least: Option<f64>,
+    /// The value that it cannot exceed, if that is known.
+    pub at_most: Option<f64>,
     pub samples: usize,
     pub percent: f64,
     pub is_complete: bool,
@@ -37,10 +39,11 @@ pub struct Method<'a> {
 }
 
 impl Method<'_> {
-    /// Computes the statistic of a calendar year.
+    /// Computes the statistic of a calendar year. Its only bound is that of a count or a rank of the valid values, by
+    /// which some rules accept an incomplete year. [`Method::bounds`] has the others.
     pub fn figure(&self, year: i32) -> Figure {
         let limit = self.limit;
-        let rules = Rules::new(&limit.parameter, &limit.unit).under(self.jurisdiction);
+        let rules = self.rules();
         let basis = self.basis(year);
         let all = self.samples(year, basis, &rules);
         let valid = Vec::from_iter(all.iter().copied().filter(|sample| self.is_valid(sample)));
@@ -64,7 +67,13 @@ impl Method<'_> {
             value = value.into_iter().chain(highest(&all, rank(share, all.len()))).reduce(f64::max);
         }
         let (percent, is_complete) = coverage.assess(self.jurisdiction, limit);
-        Figure { value, at_least, samples: valid.len(), percent, is_complete: is_complete && value.is_some() }
+        let is_complete = is_complete && value.is_some();
+        Figure { value, at_least, at_most: None, samples: valid.len(), percent, is_complete }
+    }
+
+    /// Returns the rules for a day of the limit's parameter.
+    pub fn rules(&self) -> Rules {
+        Rules::new(&self.limit.parameter, &self.limit.unit).under(self.jurisdiction)
     }
 
     /// Returns whether the statistic is that of the US standards for CO (40 CFR 50.8).
@@ -104,7 +113,7 @@ impl Method<'_> {
     }
 
     /// Returns the basis of the limit, except that published days replace the hours of a mean if they cover more time.
-    fn basis(&self, year: i32) -> Basis {
+    pub fn basis(&self, year: i32) -> Basis {
         let published = self.record.samples(year, Basis::DailyMean).iter().filter(|day| day.is_published).count();
         let has_more_days = 24 * published > self.record.samples(year, Basis::Hour).len();
         match (self.limit.statistic, self.limit.basis) {
@@ -114,7 +123,7 @@ impl Method<'_> {
     }
 
     /// Returns the samples in the unit of the limit. A rounded statistic is made of days as the jurisdiction rounds them.
-    fn samples(&self, year: i32, basis: Basis, rules: &Rules) -> Vec<Sample> {
+    pub fn samples(&self, year: i32, basis: Basis, rules: &Rules) -> Vec<Sample> {
         let rounds_days = basis != Basis::Hour && self.limit.rounding.is_some() && !self.limit.statistic.is_count();
         let mut samples = self.record.samples(year, basis).to_vec();
         for sample in &mut samples {
@@ -136,7 +145,7 @@ impl Method<'_> {
 }
 
 /// Returns [`Figure::value`] and [`Figure::at_least`] for the valid samples of a year.
-fn statistic(limit: &Limit, kind: Kind, samples: &[Sample], coverage: &Coverage) -> (Option<f64>, Option<f64>) {
+pub fn statistic(limit: &Limit, kind: Kind, samples: &[Sample], coverage: &Coverage) -> (Option<f64>, Option<f64>) {
     if samples.is_empty() {
         return (None, None);
     }

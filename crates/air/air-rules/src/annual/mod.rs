@@ -1,8 +1,9 @@
 //! The statistics of a year, and the verdicts of the [limits](crate::limits) on them.
 //!
-//! A limit is met only by complete years that are over. A count or a ranked value exceeds it as soon as no missing value
-//! could change that.
+//! A complete year that is over is judged by its value. Any other has a verdict only if no missing value could change it,
+//! and meets no limit before it is over.
 
+mod bounds;
 mod coverage;
 mod figure;
 mod record;
@@ -47,7 +48,7 @@ pub struct Assessment<'a> {
     /// The statistic as the rules round it, in `unit`.
     pub value: Option<f64>,
     pub unrounded: Option<f64>,
-    /// The mean of several years with zero for all missing values, if it exceeds the limit and `value` does not.
+    /// The least value that the missing ones allow, if it exceeds the limit and `value` does not.
     pub at_least: Option<f64>,
     pub unit: &'a str,
     /// The number of valid hours or days, and their percentage of those that the rules expect.
@@ -121,13 +122,14 @@ impl<'a> Monitor<'a> {
                     let method = Method { jurisdiction, limit, conversion, record: &self.record };
                     let (figure, value, verdict) = one_year(&method, year, is_over);
                     let unrounded = unrounded_count(&method, year).or(figure.value);
-                    all.push(Assessment { value, unrounded, ..Assessment::new(limit, figure, verdict) });
+                    let at_least = if limit.years == 1 { deciding_bound(&method, value, &figure) } else { None };
+                    all.push(Assessment { value, unrounded, at_least, ..Assessment::new(limit, figure, verdict) });
                     if limit.years > 1 && verdict != Verdict::OnlyDailyData {
                         let (figure, verdict) = several_years(&method, year, is_over);
                         all.push(Assessment {
                             statistic: format!("{}, {}-year mean", limit.statistic_name(), limit.years),
                             years: limit.years,
-                            at_least: deciding_bound(&method, &figure),
+                            at_least: deciding_bound(&method, figure.value, &figure),
                             value: figure.value.map(|value| method.round(value)),
                             ..Assessment::new(limit, figure, verdict)
                         });
@@ -208,11 +210,25 @@ impl<'a> Assessment<'a> {
     }
 }
 
+/// Returns the figure of a year with both its bounds, and whether the rules accept its value.
+fn bounded_figure(method: &Method<'_>, year: i32, is_over: bool) -> (Figure, bool) {
+    let mut figure = method.figure(year);
+    let counts = figure.is_complete || method.counts_despite_gaps(&figure);
+    let [low, high] = method.bounds(year);
+    figure.at_most = Some(high);
+    figure.at_least = if figure.is_complete && is_over {
+        // The rules make such a year final, and ignore its incomplete days.
+        figure.at_least.or(figure.value)
+    } else {
+        Some(figure.at_least.map_or(low, |at_least| at_least.max(low)))
+    };
+    (figure, counts)
+}
+
 /// Returns the figure of a year, the value that the jurisdiction would publish, and the verdict.
 fn one_year(method: &Method<'_>, year: i32, is_over: bool) -> (Figure, Option<f64>, Verdict) {
     let Method { limit, record, .. } = method;
-    let figure = method.figure(year);
-    let counts = figure.is_complete || method.counts_despite_gaps(&figure);
+    let (figure, counts) = bounded_figure(method, year, is_over);
     let verdict = if figure.samples == 0 && record.has_only_days(year) && record.samples(year, limit.basis).is_empty() {
         Verdict::OnlyDailyData
     } else if limit.years > 1 {
@@ -222,7 +238,7 @@ fn one_year(method: &Method<'_>, year: i32, is_over: bool) -> (Figure, Option<f6
     };
     let value = match method.jurisdiction {
         Jurisdiction::Canada if !counts => None,
-        Jurisdiction::Canada if limit.years > 1 => term(method, &figure),
+        Jurisdiction::Canada if limit.years > 1 => term(method, figure.value),
         // EPA publishes tenths of a ppm, although it compares whole numbers.
         _ if method.is_us_co_rank() => figure.value.map(|value| in_tenths(limit, value)),
         _ => figure.value.map(|value| method.round(value)),
@@ -239,23 +255,17 @@ fn several_years(method: &Method<'_>, last: i32, is_over: bool) -> (Figure, Verd
     let mut measured_years = 0;
     let mut complete_years = 0;
     for year in last + 1 - i32::from(*years)..=last {
-        let figure = method.figure(year);
+        let (figure, counts) = bounded_figure(method, year, is_over || year < last);
         total.samples += figure.samples;
         total.percent += figure.percent / f64::from(*years);
-        let mut at_least = figure.at_least;
-        // A mean has no bound of its own, but that of a complete year is final.
-        if figure.is_complete && (is_over || year < last) {
-            at_least = at_least.or(term(method, &figure));
-        }
-        if let Some(at_least) = at_least {
-            *total.at_least.get_or_insert(0.0) += at_least / f64::from(*years);
-        }
+        *total.at_least.get_or_insert(0.0) += term(method, figure.at_least).unwrap_or(f64::MIN) / f64::from(*years);
+        *total.at_most.get_or_insert(0.0) += term(method, figure.at_most).unwrap_or(f64::MAX) / f64::from(*years);
         // The last year decides this: earlier ones must not vouch for a year that was hardly measured.
         total.is_complete = figure.is_complete;
         complete_years += usize::from(figure.is_complete);
         measured_years += usize::from(figure.samples > 0);
-        if figure.is_complete || method.counts_despite_gaps(&figure) {
-            terms.extend(term(method, &figure));
+        if counts {
+            terms.extend(term(method, figure.value));
         }
     }
     let is_us_ozone = method.jurisdiction == Jurisdiction::Us && parameter == "OZONE";
@@ -269,20 +279,16 @@ fn several_years(method: &Method<'_>, last: i32, is_over: bool) -> (Figure, Verd
 }
 
 /// Returns [`Assessment::at_least`].
-fn deciding_bound(method: &Method<'_>, figure: &Figure) -> Option<f64> {
-    if method.exceeds(figure.value) || !method.exceeds(figure.at_least) {
+fn deciding_bound(method: &Method<'_>, value: Option<f64>, figure: &Figure) -> Option<f64> {
+    if method.exceeds(value) || !method.exceeds(figure.at_least) {
         return None;
     }
     Some(method.round(figure.at_least?))
 }
 
 /// Returns the value with which a year enters a mean of years. Canada rounds it to 0.1 first.
-fn term(method: &Method<'_>, figure: &Figure) -> Option<f64> {
-    if method.jurisdiction == Jurisdiction::Canada {
-        Some(in_tenths(method.limit, figure.value?))
-    } else {
-        figure.value
-    }
+fn term(method: &Method<'_>, value: Option<f64>) -> Option<f64> {
+    if method.jurisdiction == Jurisdiction::Canada { Some(in_tenths(method.limit, value?)) } else { value }
 }
 
 /// Rounds a value to the places of its limit, but to at least one.
@@ -308,6 +314,7 @@ fn decide(method: &Method<'_>, figure: &Figure, counts: bool, is_over: bool) -> 
     } else if counts && method.exceeds(figure.value) {
         Some(Verdict::Exceeded)
     } else {
-        figure.is_complete.then_some(Verdict::Met)
+        let cannot_exceed = figure.at_most.is_some() && !method.exceeds(figure.at_most);
+        (figure.is_complete || cannot_exceed).then_some(Verdict::Met)
     }
 }

@@ -79,9 +79,15 @@ impl Record {
     /// Returns a sample at a local time and the list to which it belongs, unless the time has no date.
     fn locate(&mut self, basis: Basis, local: i64, value: f64) -> Option<(&mut Vec<Sample>, Sample)> {
         let date = Date::from_unix_seconds(local)?;
-        let (year, month, _) = date.ymd();
-        let sample =
-            Sample { day: date.days(), month: month - 1, utc_hour: 0, is_complete: true, is_published: false, value };
-        Some((&mut self.years.entry(year.into()).or_default()[basis as usize], sample))
+        let sample = Sample::new(date, value);
+        Some((&mut self.years.entry(date.ymd().0.into()).or_default()[basis as usize], sample))
+    }
+}
+
+impl Sample {
+    /// Creates a complete sample on a local date.
+    pub fn new(date: Date, value: f64) -> Sample {
+        let (_, month, _) = date.ymd();
+        Sample { day: date.days(), month: month - 1, utc_hour: 0, is_complete: true, is_published: false, value }
     }
 }

@@ -115,8 +115,8 @@ fn a_mean_is_converted_and_rounded_before_it_is_compared() {
     assert_eq!(case(Eu, "NO2", "PPB").hours(0..8760, 21.18).show(MEAN), "41 UG/M3: exceeded");
     assert_eq!(case(Eu, "CO", "UG/M3").hours(0..9, 250.0).show(MEAN), "0.25 MG/M3: no limit");
     assert_eq!(case(Eu, "TEMP", "C").days(0..365, 30.0).show("mean of daily max 1-hour means"), "86 F: met");
-    let short = case(Eu, "PM10", "UG/M3").hours(0..7883, 50.0).days(0..328, 9.0);
-    assert_eq!((short.show(MEAN).as_str(), short.get(MEAN).completeness), ("50 UG/M3: incomplete", 89.9));
+    let short = case(Eu, "PM10", "UG/M3").hours(0..7883, 44.0).days(0..328, 9.0);
+    assert_eq!((short.show(MEAN).as_str(), short.get(MEAN).completeness), ("44 UG/M3: incomplete", 89.9));
     assert_eq!(short.days(328..329, 9.0).show(MEAN), "9 UG/M3: met");
 }
 
@@ -130,6 +130,80 @@ fn an_unfinished_year_can_exceed_a_limit_but_not_meet_it() {
     assert_eq!(smoke.days(3..4, 16.0).show("99th percentile of daily means"), "90 UG/M3: exceeded");
     let co = case(Uk, "CO", "MG/M3").days(0..1, 11.0);
     assert_eq!(co.show("highest of daily max 8-hour means"), "11 MG/M3: exceeded");
+}
+
+#[test]
+fn a_mean_is_exceeded_if_zero_in_its_gaps_would_not_lower_it_enough() {
+    for (value, verdict) in [(80.9, Verdict::Incomplete), (81.0, Verdict::Exceeded)] {
+        assert_eq!(case(Eu, "NO2", "UG/M3").hours(0..4380, value).get(MEAN).verdict, verdict);
+    }
+    // Canada shows no value of an incomplete year, so the bound explains the verdict.
+    let canada = case(Canada, "NO2", "PPB").hours(0..4380, 40.0);
+    assert_eq!((canada.show(MEAN).as_str(), canada.get(MEAN).at_least), ("no PPB: exceeded", Some(20.0)));
+    // A missing temperature may be below zero.
+    assert_eq!(case(Eu, "TEMP", "F").days(0..300, 200.0).show("mean of daily max 1-hour means"), "200 F: incomplete");
+}
+
+#[test]
+fn an_incomplete_day_is_high_if_its_hours_suffice_but_not_in_a_complete_year() {
+    let count = "daily means above 50";
+    for (value, end, shown, at_least) in [
+        (101.0, 36, "35 days: exceeded", Some(36.0)),
+        (100.9, 36, "35 days: incomplete", None),
+        (101.0, 365, "35 days: met", None),
+    ] {
+        let half_day = DailyValue { is_complete: false, is_published: false, value };
+        let year = case(Eu, "PM10", "UG/M3").hours(0..12, value).add(Basis::DailyMean, 0..1, half_day);
+        let year = year.days(1..36, 60.0).days(36..end, 9.0);
+        assert_eq!((year.show(count).as_str(), year.get(count).at_least), (shown, at_least));
+    }
+}
+
+#[test]
+fn a_count_is_met_if_it_allows_all_missing_days() {
+    // Two summer months lack four days each, so the year is incomplete.
+    let summer = || (0..365).filter(|day| !(116..124).contains(day));
+    for (high_days, is_over, shown) in
+        [(2, true, "2 days: met"), (3, true, "3 days: incomplete"), (2, false, "2 days: year not over")]
+    {
+        let ozone = Case { is_over, ..case(Uk, "OZONE", "UG/M3") }.days(summer(), 50.0).days(0..high_days, 110.0);
+        assert_eq!(ozone.show("daily max 8-hour means above 100"), shown);
+    }
+    let three_years = "daily max 8-hour means above 120";
+    for (high_days, shown) in [(68, "34 days: exceeded"), (50, "25 days: met")] {
+        let ozone = case(Eu, "OZONE", "UG/M3").days((-730..0).chain(summer()), 50.0).days(-high_days..0, 130.0);
+        assert_eq!(ozone.of_three_years(three_years), shown);
+    }
+}
+
+#[test]
+fn an_incomplete_year_has_a_verdict_exactly_if_clean_and_dirty_gaps_give_the_same() {
+    fn with(year: Case, days: Range<i64>, value: f64) -> Case {
+        let day = DailyValue { is_complete: true, is_published: false, value };
+        let year = year.hours(24 * days.start..24 * days.end, value);
+        Basis::DAILY.into_iter().fold(year, |year, basis| year.add(basis, days.clone(), day))
+    }
+    let mut decided = 0;
+    for jurisdiction in [Eu, Eu2030, Uk, Who, India] {
+        for (parameter, days, value) in
+            [("PM10", 20, 900.0), ("PM2.5", 250, 30.0), ("NO2", 200, 77.0), ("OZONE", 200, 115.0), ("CO", 3, 11e3)]
+        {
+            let measured = || with(case(jurisdiction, parameter, "UG/M3"), 0..days, value);
+            let filled = [0.0, 1e6].map(|fill| with(measured(), days..365, fill));
+            let [clean, dirty] = filled.each_ref().map(|year| year.monitor.assess(&year.limits, 2023, true));
+            let year = measured();
+            for (index, found) in year.monitor.assess(&year.limits, 2023, true).iter().enumerate() {
+                if found.limit.is_none_or(|limit| limit.years > 1) {
+                    continue;
+                }
+                let is_certain = clean[index].verdict == dirty[index].verdict;
+                let expected = if is_certain { clean[index].verdict } else { Verdict::Incomplete };
+                assert_eq!(found.verdict, expected, "{jurisdiction} {parameter} {}", found.statistic);
+                decided += usize::from(is_certain);
+            }
+        }
+    }
+    assert!(decided > 10, "{decided}");
 }
 
 #[test]
@@ -227,10 +301,11 @@ fn complete_years_can_exceed_a_mean_of_years_without_the_others() {
     for (days, value, is_over, shown, at_least) in [
         (-730..0, 13.5, true, "no UG/M3: too few years", None),
         (-730..0, 13.6, true, "no UG/M3: exceeded", Some(9.1)),
-        (-730..270, 20.0, true, "no UG/M3: exceeded", Some(13.3)),
-        (-365..350, 20.0, false, "no UG/M3: year not over", None),
+        (-730..182, 20.0, true, "no UG/M3: exceeded", Some(16.7)),
+        (-365..91, 20.0, false, "no UG/M3: year not over", None),
+        (-365..182, 20.0, false, "no UG/M3: exceeded", Some(10.0)),
         (-365..350, 20.0, true, "no UG/M3: exceeded", Some(13.3)),
-        (-730..100, 20.0, false, "no UG/M3: exceeded", Some(13.3)),
+        (-730..91, 20.0, false, "no UG/M3: exceeded", Some(15.0)),
     ] {
         let years = Case { year: 2024, is_over, ..case(Us, "PM2.5", "UG/M3") }.days(days, value);
         assert_eq!(years.of_three_years("weighted annual mean"), shown);

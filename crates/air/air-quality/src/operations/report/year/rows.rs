@@ -7,7 +7,7 @@ use overlay_air_rules::DAY_S;
 use overlay_air_rules::annual::Verdict;
 use overlay_air_rules::limits::{DailyLimit, reference_celsius};
 use overlay_air_rules::names::unit_symbol;
-use overlay_air_rules::units::convert;
+use overlay_air_rules::units::{Unit, convert};
 use overlay_core::Date;
 use overlay_core::quote::literal;
 use serde::Deserialize;
@@ -50,8 +50,10 @@ pub struct StatisticRow {
     /// In percent.
     pub completeness: f64,
     pub indicative: bool,
-    /// Whether the value is a mean of several years in which missing ones count as zero.
+    /// Whether the value is the least that the missing ones allow.
     pub is_lower_bound: bool,
+    /// For a limit of the request, the days that are above it whatever their missing hours were.
+    pub certain_days: f64,
 }
 
 /// The rows of `TABLE_daily` that have the same site, month, parameter and unit.
@@ -145,7 +147,7 @@ impl<'a> Scope<'a> {
         let unit = self.commonest_unit(&months);
         for limit in &self.request.limits {
             let boundary = self.boundary_sql(limit, unit, &months);
-            let counts: Vec<StatisticRow> = cluster.rows(self.days_above_sql(&subject, &boundary)).await?;
+            let counts: Vec<StatisticRow> = cluster.rows(self.days_above_sql(&subject, &boundary, unit)).await?;
             for row in counts {
                 statistics.push(judge_days(row, limit, unit, self.is_over, &statistics));
             }
@@ -224,13 +226,17 @@ impl<'a> Scope<'a> {
     }
 
     /// Returns the query that counts the days above `boundary`. It avoids `value`, which the jurisdiction may truncate.
-    fn days_above_sql(&self, subject: &str, boundary: &str) -> String {
+    fn days_above_sql(&self, subject: &str, boundary: &str, unit: &str) -> String {
+        // A missing hour cannot lower a maximum, and a concentration is at least zero.
+        let lowest_mean = if unit.parse::<Unit>().is_ok() { "exact * hours / 24" } else { "NULL" };
         format!(
             "SELECT site_id, site_status, parameter, statistic, CASE WHEN boundary IS NULL THEN '{}' END AS reason,
                 count(DISTINCT CASE WHEN complete AND exact > boundary THEN day END) AS value,
+                count(DISTINCT CASE WHEN CASE WHEN statistic = 'mean' THEN {lowest_mean} ELSE exact END > boundary THEN day END)
+                    AS certain_days,
                 count(DISTINCT CASE WHEN complete THEN day END)::float8 * 100 / {} AS completeness
-            FROM (SELECT site_id, site_status, parameter, statistic, day, complete, {boundary} AS boundary,
-                    coalesce(CASE statistic::text WHEN 'mean' THEN mean WHEN 'max 1-hour mean' THEN max_hour END, value) AS exact
+            FROM (SELECT site_id, site_status, parameter, statistic, day, hours, complete, {boundary} AS boundary,
+                    coalesce(CASE statistic::text WHEN 'mean' THEN mean WHEN 'max 1-hour mean' THEN max_hour END, value, partial_value) AS exact
                 FROM {} AND {subject}) AS days
             GROUP BY 1, 2, 3, 4, 5",
             Verdict::UnknownUnit.name(),
@@ -286,6 +292,10 @@ fn judge_days(
     if row.reason == Verdict::UnknownUnit.name() {
         row.value = None;
     } else if row.value > row.limit_value {
+        row.verdict = "exceeded".to_owned();
+    } else if row.certain_days > 0.0 && !(is_over && row.completeness >= COMPLETE_PERCENT_MIN) {
+        row.value = Some(row.certain_days);
+        row.is_lower_bound = true;
         row.verdict = "exceeded".to_owned();
     } else if !is_over {
         row.reason = "year not over".to_owned();
