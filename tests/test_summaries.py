@@ -445,7 +445,6 @@ class Statements:
         return self.of_view(sql, model.recent, None, f"(hours => {self.hours}, at => '{text(self.at)}')", self.hours, self.at)
 
     def daily(self, number):
-        # A flagged channel has a row of its own.
         columns = self.columns("max(hours) bool_or(complete) count(value) max(value) max(mean) max(aqi) sum(flagged)")
         where = self.where("site_id", "day", ["parameter = 'PM2.5'", "parameter = 'RHUM'"])
         sql = f"SELECT site_id, parameter, day, {columns} FROM {{}} {where} GROUP BY 1, 2, 3"

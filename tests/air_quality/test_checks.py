@@ -140,7 +140,7 @@ def test_conditions_do_not_change_rows(node):
     late = "utc >= '2024-06-02 02:00Z'"
     for view, conditions in [
         ("air_checked", [late, "utc = '2024-06-02 06:00Z' AND site_id = 'stuck'", "parameter = 'RHUM' OR site_id = 'smoke'"]),
-        ("air_daily", ["day = '2024-06-02'", "variant = 'pm25_a'"]),
+        ("air_daily", ["day = '2024-06-02'", "variant IS NULL"]),
         ("air_recent(hours => 6, at => '2024-06-02 06:20Z')", ["utc < '2024-06-02 03:00Z' AND parameter = 'PM2.5'"]),
     ]:
         columns = f"site_id, parameter, value, flagged, {'hours, variant' if 'daily' in view else 'status, expected, humidity'}"
@@ -179,11 +179,10 @@ def test_days_are_made_from_checked_hours(node, rows, hours):
     flagged = defaultdict(int)
     for time, a, b, _ in rows["flagged"]:
         hour = (time - START) // HOUR
-        for variant, value, covered in ("pm25_a", a, FLAGGED_BOTH), ("pm25_b", b, [*FLAGGED_B, *FLAGGED_BOTH]):
+        for value, covered in (a, FLAGGED_BOTH), (b, [*FLAGGED_B, *FLAGGED_BOTH]):
             if value is not None and hour in covered:
-                flagged[variant, date(2024, 6, 1 + hour // 24)] += 1
-    expected = [(*key, None, count) for key, count in flagged.items()]
-    assert select(node, f"SELECT variant, day, value, flagged {days} AND flagged > 0") == comparable(expected)
+                flagged[date(2024, 6, 1 + hour // 24)] += 1
+    assert select(node, f"SELECT day, flagged {days} AND flagged > 0") == comparable(flagged.items())
 
 
 def test_condition_on_a_long_table_keeps_the_humidity(node):
@@ -196,7 +195,7 @@ def test_condition_on_a_long_table_keeps_the_humidity(node):
     plan = node.run("sql", f"EXPLAIN {sql}")
     assert re.search(r"OverlayScanExec.*predicate=.*PM2\.5.*RHUM", plan), plan
     assert select(node, "SELECT value FROM long_checked WHERE parameter = 'NO2'") == [(-53,)]
-    assert select(node, "SELECT monitor_id, value FROM long_daily WHERE parameter = 'PM2.5'") == [("a", 25), ("b", 35), ("c", None)]
+    assert select(node, "SELECT monitor_id, value FROM long_daily WHERE parameter = 'PM2.5'") == [(None, 30)]
     node.run("sql", "UPDATE long_calibrations SET model = 'cubic'")
     assert "cubic" in node.run("sql", sql, code=2)
 

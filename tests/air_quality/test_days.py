@@ -1,9 +1,9 @@
-"""TABLE_daily and the monthly report outside the United States."""
+"""TABLE_daily of sites whose sensors are replaced, and the monthly report outside the United States."""
 
 import pandas as pd
 import pytest
 
-from . import required_directory
+from . import required_directory, town
 from .support import Node
 from .test_report import report
 
@@ -17,14 +17,12 @@ def node():
 
 
 def load(node, table, jurisdiction, parameter, sites, duration="1h"):
-    """Imports the values of each of `sites` in µg/m³, from 10 June 2024."""
+    """Imports the values of each of `sites` in µg/m³, from 10 June 2024. No sensor lasts long enough to be stuck."""
     frames = []
     for site, values in sites.items():
         frames.append(pd.DataFrame({"time": pd.date_range("2024-06-10", periods=len(values), freq=duration), "site": site, "v": values}))
-    pd.concat(frames).to_csv(node.dir / f"{table}.csv", index=False, date_format="%Y-%m-%dT%H:%M:%SZ")
-    node.run("import", f"{table}.csv", "--preset", "none")
-    options = f"--site site --value v={parameter}:UG/M3 --duration {duration} --checked --jurisdiction {jurisdiction}"
-    node.run("table", "declare", table, *options.split())
+    rows = town.deploy(pd.concat(frames), lifetime=(3, 12), overlap=(0, 3))
+    town.load(node, table, rows, f"--value v={parameter}:UG/M3 --duration {duration} --jurisdiction {jurisdiction}")
 
 
 def june(node, table, parameter, *options):
@@ -34,6 +32,43 @@ def june(node, table, parameter, *options):
 def days_above(page):
     """Returns the days of the area above each limit, by its level and statistic."""
     return {row[0].split(" (")[0]: row[1] for row in page.tables["Days above each limit"]}
+
+
+def test_a_site_has_one_day_whichever_sensors_measured_it(node):
+    town.load(node, "town")
+    sql = "SELECT day::text, site_id, hours, complete, mean, monitor_id FROM town_daily WHERE parameter = 'PM2.5' {} ORDER BY 1, 2"
+    rows = town.readings()
+    rows = rows.assign(local=rows.time + town.OFFSET)
+    sensors = rows.groupby([rows.local.dt.floor("D"), "site"]).sensor.unique()
+    by_day = town.hours("pm25").resample("D")
+    counts = by_day.count()
+    means = by_day.mean()
+    expected = []
+    for (day, site), names in sensors.items():
+        count = counts.at[day, site]
+        expected.append((f"{day:%F}", site, count, count >= 18, pytest.approx(means.at[day, site]), names[0] if len(names) == 1 else None))
+    assert {(row[3], row[5] is None) for row in expected} >= {(True, True), (True, False), (False, False)}
+    assert node.query(sql.format("")).fetchall() == expected
+    replaced = next(row for row in expected if row[5] is None)
+    assert node.query(sql.format(f"AND day = '{replaced[0]}' AND site_id = '{replaced[1]}'")).fetchall() == [replaced]
+
+
+def test_a_flagged_or_indoor_sensor_shares_the_day_of_its_site(node):
+    hours = pd.DataFrame({"time": pd.date_range("2024-06-10", periods=48, freq="h"), "site": "home", "status": "outdoor"})
+    wave = hours.index % 2
+    sensors = [hours.assign(sensor="a", pm25=10 + wave), hours.assign(sensor="b", pm25=30 + wave, status="indoor")[36:]]
+    town.load(node, "pair", pd.concat([*sensors, hours.assign(sensor="c", pm25=900)[:24]]), "--value pm25 --duration 1h --site-status status")
+    node.run("flag", "pair", "--site", "home", "--channel", "c", "--reason", "insect")
+    days = node.query("SELECT mean, flagged, site_status FROM pair_daily ORDER BY day").fetchall()
+    assert days == [(10.5, 24, "outdoor"), (15.5, 0, "indoor")]
+
+
+def test_an_agency_keeps_the_days_and_years_of_each_monitor(node):
+    hours = pd.DataFrame({"time": pd.date_range("2024-06-10", periods=24, freq="h"), "site": "station"})
+    rows = pd.concat([hours.assign(sensor="1", pm10=10), hours.assign(sensor="2", pm10=20)])
+    town.load(node, "agency", rows, "--value pm10 --duration 1h --checked")
+    for view in "agency_daily", "agency_annual WHERE statistic = 'annual mean'":
+        assert node.query(f"SELECT monitor_id, value FROM {view} ORDER BY 1").fetchall() == [("1", 10), ("2", 20)]
 
 
 def test_canadian_days_equal_those_of_the_province(node):
@@ -111,7 +146,7 @@ def test_a_public_day_omits_the_hidden_hours_of_adjacent_days(node):
     load(node, "yard", "eu", "OZONE", {"home": [150, 152] * 12 + [20, 22] * 12 + [150, 152] * 12})
     for day, status in [(10, "indoor"), (11, "outdoor"), (12, "private")]:
         node.run("site", "yard", "home", "--status", status, "--from", f"2024-06-{day}")
-    for options in [["--checked"], []]:
+    for options in [["--checked"], [], ["--monitor", "sensor"]]:
         node.run(*"table declare yard --site site --value v=OZONE:UG/M3 --duration 1h".split(), *options)
         for rules in ["eu", "us"]:
             sql = f"SELECT site_status, round(value) FROM yard_daily(jurisdiction => '{rules}') ORDER BY day"

@@ -238,10 +238,10 @@ class Declared(unittest.TestCase):
             self.post(f"{query}&precision=s", f"mixed,sensor=a pm25={value} 1719968400")
         self.overlay("table declare mixed --site sensor --value pm25")
         expected = [("import", 10), ("import/daily", 20), ("import:office", 90)]
-        for view in "mixed_hourly", "mixed_daily":
-            self.assertEqual(self.rows_of(f"SELECT source::text, value FROM {view} ORDER BY 2"), expected)
+        self.assertEqual(self.rows_of("SELECT source::text, value FROM mixed_hourly ORDER BY 2"), expected)
         self.assertEqual(self.rows_of("SELECT value FROM mixed_hourly WHERE source = 'import'"), [(10,)])
-        self.assertEqual(self.rows_of("SELECT source::text, value FROM mixed_checked"), expected[:1])
+        for view in "mixed_checked", "mixed_daily":
+            self.assertEqual(self.rows_of(f"SELECT source::text, value FROM {view}"), expected[:1])
         sites = self.rows_of("SELECT source::text, readings FROM mixed_sites")
         self.assertEqual(sorted(sites), [(source, 1) for source, _ in expected])
 
@@ -366,7 +366,7 @@ class Declared(unittest.TestCase):
         self.overlay(f"table declare days {' '.join(values[:64])} --time-zone -05:00")
         self.assertIn("flagged 64 readings", self.overlay("flag days --site days --to 2024-07-01 --reason x"))
         sql = "SELECT day::text, aqi, flagged FROM days_daily WHERE variant = 'pm25_0' ORDER BY 1"
-        self.assertEqual(self.rows_of(sql), [("2024-07-01", None, 1), ("2024-07-02", 113, 0)])
+        self.assertEqual(self.rows_of(sql), [("2024-07-01", None, 64), ("2024-07-02", 113, 0)])
         self.assertEqual(self.rows_of("SELECT count(value), sum(flagged) FROM days_daily"), [(1, 64)])
         self.assertEqual(self.rows_of("SELECT hour(first_utc), readings, flagged FROM days_sites"), [(5, 64, 64)])
 

@@ -12,6 +12,7 @@ import pandas as pd
 import pytest
 from launcher import Cluster, linked_config
 
+from . import town
 from .checks import calibrated_pm25, check_series, clock_hours
 
 pytestmark = pytest.mark.step("calibrate")
@@ -99,7 +100,10 @@ def air(times):
 
 
 def make_readings():
-    """Returns two channels every ten minutes near Auckland, from before June until after it. Times are in UTC."""
+    """Returns two channels every ten minutes near Auckland, from before June until after it. Times are in UTC.
+
+    Every site has several sensors in turn. One site joins late, and leaves early.
+    """
     print(f"seed {SEED}")
     generator = np.random.default_rng(SEED)
     times = pd.date_range("2024-05-30", "2024-07-01 06:00", freq="10min")
@@ -119,15 +123,15 @@ def make_readings():
     gaps = during("s1", "2024-06-18 20:20", "2024-06-19 07:00") | during("s4", "2024-06-11", "2024-08-01")
     gaps |= (rows.time >= "2024-06-27 12:00") & (rows.time < "2024-06-28 12:00")
     gaps |= during("s4", "2024-05-01", "2024-06-03 06:00")
+    rows = town.deploy(rows[~gaps], lifetime=(500, 2000), overlap=(12, 40))
     repeated = rows[during("s1", "2024-06-02", "2024-06-03")].iloc[::5]
-    return pd.concat([rows[~gaps], repeated]).sort_values(["site", "time"])
+    return pd.concat([rows, repeated]).sort_values(["site", "time"])
 
 
 def checked_hours(readings):
     """Returns the hours of the outdoor sites, by docs/analyse/checks.md."""
     hours = []
-    for site in NAMES:
-        rows = readings[readings.site == site]
+    for (site, _), rows in readings[readings.site.isin(NAMES)].groupby(["site", "sensor"]):
         seconds = [int(time.timestamp()) for time in rows.time]
         is_flagged = ((site == "s3") & (rows.time >= FLAG[0]) & (rows.time < FLAG[1])).tolist()
         first, second = (
@@ -145,8 +149,11 @@ def checked_hours(readings):
             if is_calibrated:
                 status = "extrapolated" if value > 80 else "ok"
                 value = calibrated_pm25(value, 0.5, 0.6, 80)
-            hours.append((site, utc, utc + OFFSET, status, value, is_calibrated))
-    return pd.DataFrame(hours, columns=["site", "utc", "local", "status", "value", "is_calibrated"])
+            hours.append((site, utc, utc + OFFSET, status, value, is_calibrated, not a.readings))
+    hours = pd.DataFrame(hours, columns=["site", "utc", "local", "status", "value", "is_calibrated", "is_empty"])
+    # The usable sensors are averaged. Without one, the first that has a reading gives the status.
+    hours = hours.assign(is_unusable=hours.value.isna()).sort_values(["is_unusable", "is_empty"], kind="stable")
+    return hours.groupby(["site", "utc", "local"], as_index=False).agg({"status": "first", "value": "mean", "is_calibrated": "any"})
 
 
 @pytest.fixture(scope="module")
@@ -167,7 +174,7 @@ def node(readings, monitor):
             rows.to_csv(node.dir / f"{table}.csv", index=False, date_format="%Y-%m-%dT%H:%M:%SZ")
             node.run("import", f"{table}.csv", "--preset", "none")
         place = "--site site --latitude lat --longitude lon"
-        node.run(*f"table declare air {place} --site-name name --site-status status --value pm25_a --value pm25_b".split())
+        node.run(*f"table declare air {place} --monitor sensor --site-name name --site-status status --value pm25_a --value pm25_b".split())
         node.run(*f"table declare agency {place} --value pm25 --duration 1h --checked".split())
         node.run("flag", "air", "--site", "s3", "--from", f"{FLAG[0]}", "--to", f"{FLAG[1]}", "--reason", "<b>barbecue</b>")
         node.run("flag", "air", "--site", "s3", "--from", "2024-07-05", "--reason", "another month")

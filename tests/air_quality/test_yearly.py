@@ -8,6 +8,7 @@ import pandas as pd
 import pytest
 from launcher import Cluster
 
+from . import town
 from .test_report import Page
 
 pytestmark = pytest.mark.step("calibrate")
@@ -23,9 +24,10 @@ def node():
 
 
 def declare(node, table, rows, options):
-    rows.to_csv(node.dir / f"{table}.csv", index=False)
-    node.run("import", f"{table}.csv", "--preset", "none")
-    node.run("table", "declare", table, *options.split())
+    """Imports rows. Unless they are an agency's or name their sensors, they are divided among sensors."""
+    if "--checked" not in options and "sensor" not in rows:
+        rows = town.deploy(rows if "site" in rows else rows.assign(site=table))
+    town.load(node, table, rows, options)
 
 
 def report(node, table, options=""):
@@ -38,7 +40,7 @@ def test_three_commands_give_three_answers(node):
     rows["wd"] = generator.integers(0, 360, len(rows))
     rows["no2"] = 70 - 6 * rows.index / 8766 + 40 * rows.wd.between(260, 280)
     rows["pm25"] = generator.uniform(4, 8, len(rows))
-    declare(node, "street", rows, "--value no2=NO2:UG/M3 --value pm25 --value ws=WS:M/S --value wd --checked --jurisdiction eu")
+    declare(node, "street", rows, "--value no2=NO2:UG/M3 --value pm25 --value ws=WS:M/S --value wd --duration 1h --jurisdiction eu")
     text, page = report(node, "street")
     mean = rows.no2[rows.time.dt.year == 2023].mean()
     for part in ["Yes, for NO2. No, for PM2.5.", f"{mean:.0f} µg/m³ against 40", "Better for NO2", "the west", "in 2023", "no regulatory status"]:
@@ -50,6 +52,22 @@ def test_three_commands_give_three_answers(node):
     node.run("report", "street", "--year", "--limit", "5", code=2, message="--parameter")
 
 
+def test_a_changing_network_is_reported_by_site(node):
+    town.load(node, "changing")
+    text, page = report(node, "changing", "2023 --jurisdiction eu")
+    mean = town.hours("pm25").harbour["2023":].mean()
+    for part in ["in 2023 at 4 sites", f"PM2.5 exceeded the EU limit value of 2015 at harbour: {mean:.0f} µg/m³ against 25", "a verdict at 1 site"]:
+        assert part in text, (part, text)
+    assert not any(sensor in page.markup for sensor in town.readings().sensor.unique())
+
+
+def test_a_requested_limit_is_exceeded_by_a_part_of_a_day(node):
+    rows = pd.DataFrame({"time": pd.date_range("2023-06-01", periods=12, freq="h"), "pm25": [98, 102] * 6})
+    declare(node, "brief", rows, "--value pm25 --duration 1h")
+    assert "at least 1 day against 0" in report(node, "brief", "2023 --parameter pm25 --limit 49")[0]
+    assert "Yes, for" not in report(node, "brief", "2023 --parameter pm25 --limit 51")[0]
+
+
 def test_joining_and_hidden_sites_make_no_trend(node):
     days = pd.DataFrame({"day": pd.date_range("2012-01-01", "2023-12-31"), "status": "outdoor"})
     season = days.day.dt.month
@@ -57,7 +75,7 @@ def test_joining_and_hidden_sites_make_no_trend(node):
     road.loc[days.day.dt.year == 2016, ["status", "pm10"]] = "indoor", 777
     others = [days.assign(site="Park", pm10=10 + season), days.assign(site="Bedroom", pm10=777, status="private")]
     rows = pd.concat([road, *(site[days.day >= "2021"] for site in others)])
-    declare(node, "town", rows, "--site site --site-status status --value pm10 --checked")
+    declare(node, "town", rows, "--site-status status --value pm10 --checked")
     text, page = report(node, "town", "2023 --parameter pm10 --limit 41")
     for part in ["No clear trend for PM10", "from January 2014", "31 days against 0", "These are the default", "1 indoor, private or", "--wind"]:
         assert part in text, (part, text)
@@ -77,7 +95,7 @@ def test_a_doubtful_sensor_is_mentioned_without_a_verdict_and_an_indoor_hour_hid
     air = 8 + 2 * np.sin(hours.index / 4)
     sites = [hours.assign(site=f"s{index}", lat=51.5 + index / 1000, pm25=air * factor) for index, factor in enumerate([2.4, 1, 1.1, 0.9, 1, 1])]
     sites[5].loc[12, "status"] = "indoor"
-    declare(node, "sensors", pd.concat(sites), "--site site --site-status status --latitude lat --longitude lon --value pm25")
+    declare(node, "sensors", pd.concat(sites), "--site-status status --latitude lat --longitude lon --value pm25")
     text, page = report(node, "sensors", "--jurisdiction eu-2030")
     for part in ["Possibly, for PM2.5.", "No verdict: doubtful sensor", "too much of the year is missing", "Not known for PM2.5", "in 2023 at 5 sites"]:
         assert part in text, (part, text)
@@ -90,7 +108,7 @@ def test_rejected_smoke_gives_no_reassurance(node):
     rows = pd.DataFrame({"time": pd.date_range("2023-01-01", "2023-12-31 23:00", freq="h")})
     rows["pm25"] = 4 + np.sin(rows.index)
     rows.loc[rows.time.dt.date.astype(str) == "2023-08-02", "pm25"] = 999.9
-    declare(node, "saturated", rows.assign(pm1=rows.pm25)[14 * 24 :], "--value pm25 --value pm1 --jurisdiction eu")
+    declare(node, "saturated", rows.assign(pm1=rows.pm25)[14 * 24 :], "--value pm25 --value pm1 --duration 1h --jurisdiction eu")
     text, _ = report(node, "saturated")
     assert "Not fully known for PM2.5." in text and "may have been smoke" in text, text
     text, _ = report(node, "saturated", "--parameter pm1 --limit 50")
@@ -105,7 +123,7 @@ def test_a_site_without_an_accepted_monitor_lacks_a_verdict(node):
     days = pd.DataFrame({"day": pd.date_range("2022-01-01", "2024-12-31")})
     monitors = [("a", "a-88101-1", 6), ("a", "a-88502-3", 7), ("b", "b-88502-3", 30)]
     rows = pd.concat(days.assign(site=site, monitor=monitor, pm25=level) for site, monitor, level in monitors)
-    declare(node, "methods", rows, "--site site --monitor monitor --value pm25 --checked")
+    declare(node, "methods", rows, "--monitor monitor --value pm25 --checked")
     assert "No, for PM2.5." in report(node, "methods", "2024 --site a")[0]
     text, _ = report(node, "methods", "2024")
     assert "Not fully known for PM2.5." in text and "a verdict at 1 site: the rules do not accept" in text, text
@@ -120,7 +138,7 @@ def test_a_requested_limit_applies_to_exact_days_in_the_usual_unit(node):
         hours[240:].assign(site="b", parameter="NO2", unit="PPM", value=0.061),
         hours[:240].assign(site="c", parameter="NO2", unit="MV", value=1),
     ]
-    declare(node, "units", pd.concat(series), "--site site --parameter parameter --unit unit --value value --checked")
+    declare(node, "units", pd.concat(series), "--parameter parameter --unit unit --value value --checked")
     text, _ = report(node, "units", "2023 --parameter pm10 --limit 50")
     assert "365 days against 0" in text, text
     text, _ = report(node, "units", "2023 --parameter no2 --limit 60")
@@ -145,7 +163,7 @@ def test_a_network_averages_the_sensors_of_a_site_in_any_units(node):
     hours = pd.DataFrame({"time": pd.date_range("2023-01-01", "2023-12-31 23:00", freq="h"), "site": "a", "parameter": "NO2"})
     wave = hours.time.dt.hour - 11.5
     sensors = [hours.assign(sensor="x", unit="PPB", value=40 + wave), hours.assign(sensor="y", unit="PPM", value=(70 + wave) / 1000)]
-    options = "--site site --monitor sensor --parameter parameter --unit unit --value value --duration 1h"
+    options = "--parameter parameter --unit unit --value value --duration 1h"
     declare(node, "twins", pd.concat(sensors), options)
     declare(node, "single", sensors[0][:24].assign(site="b"), options)
     node.run("network", "twins", "--add", "single")
@@ -156,7 +174,7 @@ def test_a_network_averages_the_sensors_of_a_site_in_any_units(node):
 def test_sites_outside_the_circle_do_not_choose_the_unit_of_a_limit(node):
     days = pd.DataFrame({"day": pd.date_range("2023-01-01", "2023-12-31"), "parameter": "NO", "lon": 0, "value": 70})
     sites = [days.assign(site=site, lat=lat, unit=unit) for site, lat, unit in [("a", 51, "PPB"), ("b", 52, "UG/M3"), ("c", 53, "UG/M3")]]
-    declare(node, "far", pd.concat(sites), "--site site --latitude lat --longitude lon --parameter parameter --unit unit --value value --checked")
+    declare(node, "far", pd.concat(sites), "--latitude lat --longitude lon --parameter parameter --unit unit --value value --checked")
     text, _ = report(node, "far", "2023 --parameter no --limit 80 --near 51,0 --within 5")
     assert "No, for NO." in text, text
 

@@ -74,8 +74,8 @@ pub struct Hour {
 
 #[derive(Clone, Copy)]
 pub struct Day<'a> {
-    /// The first reading.
-    row: usize,
+    /// The reading that describes the site, which is usually the first.
+    pub row: usize,
     /// Days since 1970.
     pub day: i64,
     duration: i64,

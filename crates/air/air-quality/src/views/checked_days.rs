@@ -1,5 +1,6 @@
 //! Computes `TABLE_daily` from checked and calibrated hours.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use arrow::array::ArrayRef;
@@ -16,7 +17,7 @@ use super::instruments::{
 use super::site_readings::{Labels, Series, SiteReader};
 use crate::functions::time_zones::StandardTime;
 
-/// Reduces the rows of each site to the days of its instruments.
+/// Reduces the rows of each site to the days of its sensors together, and to those of each series of an agency.
 #[derive(Debug)]
 pub struct CheckedDays {
     pub reader: SiteReader,
@@ -24,7 +25,7 @@ pub struct CheckedDays {
 }
 
 /// The columns that tell the rows of a site and day apart.
-#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy)]
 pub struct Name<'a> {
     source: &'a str,
     parameter: &'a str,
@@ -65,8 +66,8 @@ impl Reducer for CheckedDays {
 }
 
 impl CheckedDays {
-    /// Appends the days of each instrument. A day that several tables have is instead made from the hours of the site, so
-    /// that it counts once, and is complete if they are so together.
+    /// Appends the days of each series of an agency, and those of the site's sensors together. A day that several tables
+    /// have is instead made from the hours of all, so that it counts once, and is complete if they are so together.
     fn add_parameter<'a>(
         &self,
         site: &Site<'a>,
@@ -77,10 +78,8 @@ impl CheckedDays {
         let first = rows.days.len();
         let has_one_table = parameter.iter().all(|series| series.table == parameter[0].table);
         let mut all = Vec::new();
-        let instruments =
-            parameter.chunk_by(|a, b| a.has_same_instrument(b) && a.agency_alternative() == b.agency_alternative());
-        for instrument in instruments {
-            let outcomes = self.add_instrument(site, instrument, time_zone, rows)?;
+        for group in parameter.chunk_by(have_same_days) {
+            let outcomes = self.add_group(site, group, time_zone, rows)?;
             if !has_one_table {
                 all.extend(outcomes);
             }
@@ -95,25 +94,33 @@ impl CheckedDays {
         Ok(())
     }
 
-    /// Appends the days of one instrument, and returns the outcomes from which they are made.
-    fn add_instrument<'a>(
+    /// Appends the days of series that [`have_same_days`], and returns the outcomes from which they are made.
+    fn add_group<'a>(
         &self,
         site: &Site<'a>,
-        instrument: &'a [Series<'a>],
+        group: &'a [Series<'a>],
         time_zone: &mut StandardTime,
         rows: &mut Rows<'a>,
     ) -> Result<Vec<Outcome<'a>>> {
         let mut outcomes = Vec::new();
         let mut flagged = Vec::new();
-        for same_kind in instrument.chunk_by(|a, b| a.labels.daily == b.labels.daily) {
-            let mut checked = check_series(same_kind, Grid::Clock, i64::MIN, time_zone)?;
+        for part in group.chunk_by(Series::is_checked_with) {
+            let mut checked = check_series(part, Grid::Clock, i64::MIN, time_zone)?;
             append(&mut outcomes, site.outcomes(&checked)?);
             checked.iter_mut().for_each(|(_, periods)| periods.retain(|period| period.flagged > 0));
             flagged.extend(checked);
         }
         outcomes.retain(|outcome| outcome.readings + outcome.flagged > 0 || outcome.series.limits.is_agency);
         let first = rows.days.len();
-        rows.add_units(self.daily.with_interval(self.reader.tables[instrument[0].table].interval_s), &mut outcomes);
+        let daily = self.daily.with_interval(self.reader.tables[group[0].table].interval_s);
+        if group.iter().all(|series| series.has_same_instrument(&group[0])) {
+            rows.add_units(daily, &mut outcomes);
+        } else {
+            outcomes.sort_by_key(|outcome| (outcome.series.labels.unit, period_of(outcome)));
+            let periods = outcomes.chunk_by(|a, b| has_same_unit(a, b) && period_of(a) == period_of(b));
+            rows.add_units(daily, &mut Vec::from_iter(periods.map(of_site)));
+            rows.describe_mixed_days(site, first, &outcomes);
+        }
         rows.count_flagged(self.daily, first, &flagged);
         Ok(outcomes)
     }
@@ -155,6 +162,13 @@ fn interval_ends(outcomes: &[Outcome<'_>]) -> [Vec<Hour>; 2] {
         highs.push(Hour { value: interval.map(|[_, high]| high), ..outcome.hour() });
     }
     [lows, highs]
+}
+
+/// Returns whether two series enter the same days. Agencies publish each series, whereas a sensor only stands for its
+/// site, and may be replaced at any time.
+fn have_same_days<'a>(a: &Series<'a>, b: &Series<'a>) -> bool {
+    let is_same_monitor = if a.limits.is_agency { a.has_same_instrument(b) } else { a.table == b.table };
+    is_same_monitor && a.agency_alternative() == b.agency_alternative()
 }
 
 fn has_same_unit<'a>(a: &Outcome<'a>, b: &Outcome<'a>) -> bool {
@@ -243,18 +257,36 @@ impl<'a> Rows<'a> {
         }
     }
 
-    /// Adds flagged readings to the row of their series among those from `first`, or to a new one without a value.
+    /// Removes the monitor from those days from `first` that have `outcomes` of several instruments. Such a day takes the
+    /// most restrictive status of its hours, so that no part of its value is shown as outdoor air.
+    fn describe_mixed_days(&mut self, site: &Site<'a>, first: usize, outcomes: &[Outcome<'a>]) {
+        let mut by_day = BTreeMap::<i64, Vec<&Outcome<'a>>>::new();
+        for outcome in outcomes {
+            by_day.entry(day_of(outcome)).or_default().push(outcome);
+        }
+        for (day, name) in self.days[first..].iter_mut().zip(&mut self.names[first..]) {
+            let own = &by_day[&day.day];
+            if own.iter().any(|outcome| !outcome.series.has_same_instrument(own[0].series))
+                && let Some(strictest) = own.iter().min_by_key(|outcome| Reverse(site.site_status(outcome)))
+            {
+                name.monitor = None;
+                day.row = strictest.window.row as usize;
+            }
+        }
+    }
+
+    /// Adds flagged readings to the row of their day and unit among those from `first`, or to a new one without a value.
     fn count_flagged(&mut self, daily: Daily, first: usize, checked: &[CheckedSeries<'a>]) {
         let periods = by_time(checked);
         if periods.is_empty() {
             return;
         }
         let mut indices: HashMap<_, _> =
-            (first..self.days.len()).map(|index| ((self.days[index].day, self.names[index]), index)).collect();
+            (first..self.days.len()).map(|index| ((self.days[index].day, self.names[index].unit), index)).collect();
         for SeriesPeriod { series, period } in periods {
             let day = period.window.local.div_euclid(DAY_S);
             let name = Name::of(series);
-            let index = *indices.entry((day, name)).or_insert(self.days.len());
+            let index = *indices.entry((day, name.unit)).or_insert(self.days.len());
             if index == self.days.len() {
                 let rules = series.limits.rules.under(daily.jurisdiction);
                 self.days.push(Day::without_value(period.window.row as usize, day, &rules));

@@ -10,7 +10,7 @@ use arrow::array::{BooleanArray, Float64Array, Int32Array};
 use arrow::datatypes::Schema;
 use datafusion::common::Result;
 use overlay_air_rules::annual::{Assessment, DailyValue, Monitor, Record, is_assessed};
-use overlay_air_rules::checks::Status;
+use overlay_air_rules::checks::{Status, Window};
 use overlay_air_rules::daily::{Statistic, hours_min};
 use overlay_air_rules::limits::{Basis, Limits};
 use overlay_air_rules::site_status::SiteStatus;
@@ -24,7 +24,7 @@ use super::site_readings::{Series, SiteReader};
 use crate::functions::time_zones::StandardTime;
 use crate::model::network::PinnedNetwork;
 
-/// Reduces the rows of each site to the annual statistics of its monitors.
+/// Reduces the rows of each site to the annual statistics of its sensors together, and of each monitor of an agency.
 pub struct CheckedYears {
     pub reader: SiteReader,
     pub limits: Arc<Limits>,
@@ -78,7 +78,7 @@ impl Reducer for CheckedYears {
                 for instruments in self.monitors(parameter) {
                     let outcomes = outcomes(&site, &instruments, &mut time_zone)?;
                     for unit in BTreeSet::from_iter(outcomes.chunk_by(have_same_unit).map(|run| unit_of(&run[0]))) {
-                        self.add_years(&self.converted(&outcomes, unit), unit, inputs, &mut rows);
+                        self.add_years(&self.converted(&outcomes, unit), unit, &site, &mut rows);
                     }
                 }
             }
@@ -87,27 +87,23 @@ impl Reducer for CheckedYears {
     }
 
     fn extra_bytes(&self, inputs: &[Arguments]) -> usize {
-        // Only the hours of one monitor exist at a time.
-        self.reader.count_distinct_hours(inputs) * HOUR_BYTES
+        // Only one instrument is checked at a time, but the outcomes of all sensors of a site are kept.
+        let outcome_bytes = self.reader.estimate_hours(inputs) * size_of::<Outcome<'_>>();
+        outcome_bytes.max(self.reader.count_distinct_hours(inputs) * HOUR_BYTES)
     }
 }
 
 impl CheckedYears {
-    /// Returns the monitor of a series. Tables name a sensor differently, so those of a site in a network are one monitor.
-    fn monitor_id<'a>(&self, series: &Series<'a>) -> Option<&'a str> {
-        if series.limits.is_agency || self.reader.tables.len() == 1 { series.instrument } else { None }
-    }
-
     /// Divides the series of a parameter by monitor, and those into the parts that are checked together.
     fn monitors<'a>(&self, parameter: &'a [Series<'a>]) -> Vec<Vec<&'a [Series<'a>]>> {
         let mut monitors = BTreeMap::<_, Vec<_>>::new();
-        for part in parameter.chunk_by(are_checked_together) {
+        for part in parameter.chunk_by(Series::is_checked_with) {
             let series = &part[0];
             let labels = series.labels;
             // EPA's daily files repeat a day without its exceptional events, such as smoke.
             let lacks_events = labels.variant.is_some_and(|variant| variant.contains("events excluded"));
             if !lacks_events && is_assessed(&self.limits, labels.parameter, labels.unit.unwrap_or_default()) {
-                monitors.entry((series.limits.is_agency, self.monitor_id(series))).or_default().push(part);
+                monitors.entry((series.limits.is_agency, monitor_id(series))).or_default().push(part);
             }
         }
         monitors.into_values().collect()
@@ -135,15 +131,15 @@ impl CheckedYears {
     /// Appends the rows of a monitor, given its `outcomes` converted to `unit`.
     ///
     /// Rounding depends on the unit, so each year is assessed only in the unit that most of its readings had.
-    fn add_years<'a>(&'a self, outcomes: &[Outcome<'a>], unit: &'a str, inputs: &[Arguments], rows: &mut Vec<Row<'a>>) {
+    fn add_years<'a>(&'a self, outcomes: &[Outcome<'a>], unit: &'a str, site: &Site<'a>, rows: &mut Vec<Row<'a>>) {
         let Some(&Outcome { series, .. }) = outcomes.iter().find(|outcome| unit_of(outcome) == unit) else { return };
         let monitor = Monitor {
-            id: series.instrument.unwrap_or_default(),
+            id: monitor_id(series).unwrap_or_default(),
             parameter: series.labels.parameter,
             unit,
             record: self.record(outcomes, series),
         };
-        let origins = self.origins(outcomes, inputs);
+        let origins = origins(site, outcomes);
         let units = commonest_units(outcomes);
         for (&year, &own) in &origins {
             if self.year.is_some_and(|only| only != year) || units.get(&year) != Some(&unit) {
@@ -158,21 +154,6 @@ impl CheckedYears {
         }
     }
 
-    fn origins<'a>(&self, outcomes: &[Outcome<'a>], inputs: &[Arguments]) -> BTreeMap<i32, Origin<'a>> {
-        let mut origins = BTreeMap::new();
-        for Outcome { series, window, .. } in outcomes {
-            let Some(year) = year_of(window.local) else { continue };
-            let input = &inputs[series.table];
-            let row = window.row;
-            let word = self.reader.tables[series.table].site_status.get(&input.columns, row as usize - input.first_row);
-            let status = word.and_then(SiteStatus::from_stored).unwrap_or_default();
-            let origin = Origin { status, utc: window.utc, local: window.local, row, source: series.labels.source };
-            let greatest = origins.entry(year).or_insert(origin);
-            *greatest = origin.max(*greatest);
-        }
-        origins
-    }
-
     /// Returns the hours of `outcomes`, the days that `TABLE_daily` makes of those, and the published days. The
     /// rules for a day are those of `series`.
     fn record(&self, outcomes: &[Outcome<'_>], series: &Series<'_>) -> Record {
@@ -180,14 +161,11 @@ impl CheckedYears {
         let mut record = Record::default();
         let mut hours = Vec::with_capacity(hourly.len());
         for same_hour in hourly.chunk_by(|a, b| a.window.start == b.window.start) {
-            let outcome = of_site_with(same_hour, |_, _| true);
-            let hour = outcome.hour();
+            let hour = of_site_with(same_hour, |_, _| true).hour();
             if let Some(value) = hour.value {
                 record.add_hour(hour.utc, hour.local, value);
-            } else if let Some(raw) = outcome.raw
-                && !matches!(outcome.status, Status::Flagged | Status::Incomplete)
-            {
-                record.reject_hour(hour.local, outcome.channels.into_iter().flatten().fold(raw, f64::min));
+            } else if let Some(level) = same_hour.iter().filter_map(rejected_level).reduce(f64::max) {
+                record.reject_hour(hour.local, level);
             }
             hours.push(hour);
         }
@@ -205,8 +183,8 @@ impl CheckedYears {
                 record.add_day(basis, day.day, DailyValue { is_complete, is_published: false, value });
             }
         }
-        for outcome in published {
-            add_published(outcome, &mut record);
+        for same_day in published.chunk_by(are_same_sensor_day) {
+            add_published(&of_site_with(same_day, |_, _| true), &mut record);
         }
         record
     }
@@ -217,7 +195,7 @@ impl CheckedYears {
         let limits = Vec::from_iter(rows.iter().map(|row| row.result.limit));
         let columns = vec![
             ("source", text_column(rows, |row| Some(row.origin.source))),
-            ("monitor_id", text_column(rows, |row| self.monitor_id(row.series))),
+            ("monitor_id", text_column(rows, |row| monitor_id(row.series))),
             ("parameter", text_column(rows, |row| Some(row.series.labels.parameter))),
             ("year", column::<Int32Array, _, _>(rows, |row| Some(row.year))),
             ("statistic", text_column(&statistics, |name| Some(*name))),
@@ -250,19 +228,47 @@ impl fmt::Debug for CheckedYears {
     }
 }
 
-fn are_checked_together<'a>(a: &Series<'a>, b: &Series<'a>) -> bool {
-    a.has_same_instrument(b) && a.agency_alternative() == b.agency_alternative() && a.labels.daily == b.labels.daily
+/// Returns the monitor of an agency's series. The sensors of a site are one monitor without an ID, so that replacing one
+/// does not divide the year.
+fn monitor_id<'a>(series: &Series<'a>) -> Option<&'a str> {
+    if series.limits.is_agency { series.instrument } else { None }
 }
 
-/// Returns the outcomes of a monitor, with the hours before the days, and then by time and precedence.
+/// Returns the level that all channels reached, if the checks have rejected the hour.
+fn rejected_level(outcome: &Outcome<'_>) -> Option<f64> {
+    if matches!(outcome.status, Status::Flagged | Status::Incomplete) {
+        return None;
+    }
+    Some(outcome.channels.into_iter().flatten().fold(outcome.raw?, f64::min))
+}
+
+/// Returns whether both are values of sensors for one day, which are averaged.
+fn are_same_sensor_day<'a>(a: &Outcome<'a>, b: &Outcome<'a>) -> bool {
+    !a.series.limits.is_agency && (a.window.start, a.series.labels.daily) == (b.window.start, b.series.labels.daily)
+}
+
+/// Returns the outcomes of a monitor, with the hours before each kind of days, and then by time and precedence.
 fn outcomes<'a>(site: &Site<'a>, parts: &[&'a [Series<'a>]], time_zone: &mut StandardTime) -> Result<Vec<Outcome<'a>>> {
     let mut all = Vec::new();
     for &part in parts {
         append(&mut all, site.outcomes(&check_series(part, Grid::Clock, i64::MIN, time_zone)?)?);
     }
     all.retain(|outcome| outcome.readings + outcome.flagged > 0);
-    all.sort_by_key(|it| (it.series.labels.daily.is_some(), it.window.start));
+    all.sort_by_key(|it| (it.series.labels.daily, it.window.start));
     Ok(all)
+}
+
+fn origins<'a>(site: &Site<'a>, outcomes: &[Outcome<'a>]) -> BTreeMap<i32, Origin<'a>> {
+    let mut origins = BTreeMap::new();
+    for outcome in outcomes {
+        let Window { utc, local, row, .. } = outcome.window;
+        let Some(year) = year_of(local) else { continue };
+        let origin =
+            Origin { status: site.site_status(outcome), utc, local, row, source: outcome.series.labels.source };
+        let greatest = origins.entry(year).or_insert(origin);
+        *greatest = origin.max(*greatest);
+    }
+    origins
 }
 
 /// Returns the unit in which an outcome was measured, which is empty if there is none.

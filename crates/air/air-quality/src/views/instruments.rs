@@ -10,6 +10,7 @@ use overlay_air_rules::checks::{HUMIDITY, HUMIDITY_RANGE, Hours, Period, Status,
 use overlay_air_rules::kind::WeightedMean;
 use overlay_air_rules::neighbours::{Level, Scale, Verdict};
 use overlay_air_rules::reading::Reading;
+use overlay_air_rules::site_status::SiteStatus;
 use overlay_air_rules::{DAY_S, HOUR_S};
 use overlay_engine::series::reduction::Arguments;
 
@@ -115,6 +116,11 @@ impl<'a> Site<'a> {
     }
 
     /// Returns the status of the site in the window of `outcome`.
+    pub fn site_status(&self, outcome: &Outcome<'a>) -> SiteStatus {
+        self.status(outcome).and_then(SiteStatus::from_stored).unwrap_or_default()
+    }
+
+    /// Returns the stored word for that status.
     fn status(&self, outcome: &Outcome<'a>) -> Option<&'a str> {
         let table = outcome.series.table;
         let input = &self.inputs[table];
@@ -398,6 +404,7 @@ pub fn of_site_with<'a>(
         uncalibrated: rules.kind.average(used.clone().filter_map(|outcome| outcome.uncalibrated)).1,
         value: rules.kind.average(used.clone().filter_map(|outcome| outcome.value)).1,
         errors: if used.clone().all(|outcome| outcome.errors == lead.errors) { lead.errors } else { None },
+        is_hidden: used.clone().any(|outcome| outcome.is_hidden),
         readings: used.clone().map(|outcome| outcome.readings).sum(),
         expected: used.map(|outcome| outcome.expected).sum(),
         flagged,

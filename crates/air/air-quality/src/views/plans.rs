@@ -316,8 +316,8 @@ impl Table<'_> {
         let read = self.values_for(parameters, has_calibrations);
         let (arguments, reader) = self.reader(parameters, has_calibrations, summarized);
         let mut scan = SeriesScan { arguments, ..self.scan() };
-        // The reducer names the instruments of presets, whose monitors may be channels.
-        if matches!(layout.source, Source::Named { .. }) {
+        // The reducer names the monitors, because a value may be made from several.
+        if matches!(layout.source, Source::Named { .. }) && layout.monitor.is_none() {
             scan.copied.push(("monitor_id", self.exprs.monitor_id.clone()));
         }
         // Rows can be selected by parameter only if one column names that of all their values.

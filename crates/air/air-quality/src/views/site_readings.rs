@@ -422,6 +422,13 @@ impl<'a> Series<'a> {
         self.has_same_source(other) && self.instrument == other.instrument
     }
 
+    /// Returns whether both are channels or alternatives of one instrument, and have periods of one kind.
+    pub fn is_checked_with(&self, other: &Series<'a>) -> bool {
+        self.has_same_instrument(other)
+            && self.agency_alternative() == other.agency_alternative()
+            && self.labels.daily == other.labels.daily
+    }
+
     /// Returns `true` if both are known to have their values at the same times.
     pub fn has_same_times(&self, other: &Series<'_>) -> bool {
         self.readings.len() == other.readings.len()

@@ -55,7 +55,7 @@ pub struct SiteDay {
 /// The days of each site, by its ID.
 pub type SiteDays = BTreeMap<String, Vec<SiteDay>>;
 
-/// Averages the instruments of each site and day: the complete ones if there are any, or else the others. All `days`
+/// Averages the rows of each site and day, of which an agency can have several: the complete ones if there are any, or else the others. All `days`
 /// must have `statistic`.
 pub fn site_days(days: &[DayRow], statistic: Statistic, rules: &Rules) -> SiteDays {
     let mut instruments = BTreeMap::<(&str, Date), Vec<&DayRow>>::new();
