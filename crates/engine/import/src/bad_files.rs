@@ -3,10 +3,17 @@
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
+use overlay_core::plural::plural;
+
 use crate::{Error, ErrorKind, UNNAMED};
 
 /// The number of files that one message or report lists. It keeps the message within a screen.
 pub const LISTED_FILES_MAX: usize = 20;
+
+/// Returns the number of files, followed by the first of their `names`.
+pub fn list_names(names: &[String]) -> String {
+    format!("{}: {}", plural(names.len(), "file"), names[..names.len().min(LISTED_FILES_MAX)].join(", "))
+}
 
 /// The first error of each file, by its name. An import that has any must fail.
 #[derive(Default)]

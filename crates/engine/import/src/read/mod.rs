@@ -100,6 +100,8 @@ pub struct SourceFile {
     pub has_omitted_columns: bool,
     /// Whether the last line has no line end, so that it may still be being written.
     pub is_unterminated: bool,
+    /// The digests of the names of its own columns.
+    columns: Vec<u64>,
     /// The path of the records in a JSON object.
     records: Option<String>,
     digest: Option<u64>,
@@ -111,6 +113,24 @@ pub struct CsvLayout {
     pub delimiter: char,
     pub skip_lines: usize,
     pub has_header: bool,
+}
+
+impl Inputs {
+    /// Returns the names of the files that have none of the columns of most files, such as a server's error page.
+    pub fn strays(&self) -> Vec<String> {
+        let mut counts = BTreeMap::<u64, usize>::new();
+        for column in self.files.iter().flat_map(|file| &file.columns) {
+            *counts.entry(*column).or_default() += 1;
+        }
+        counts.retain(|_, count| 2 * *count > self.files.len());
+        let mut names = Vec::new();
+        for file in self.files.iter().filter(|file| !file.columns.is_empty()) {
+            if !counts.is_empty() && !file.columns.iter().any(|column| counts.contains_key(column)) {
+                names.push(file.name.clone());
+            }
+        }
+        names
+    }
 }
 
 impl SourceFile {
@@ -531,8 +551,9 @@ impl Reader<'_> {
                 self.current.add(shaped, file_index, true, self.spool)?;
             }
             Step::Block { shaped, folds_names } => self.current.add(shaped, file_index, folds_names, self.spool)?,
-            Step::EndOfFile(file) => {
+            Step::EndOfFile(mut file) => {
                 let mut blocks = std::mem::take(&mut self.current);
+                file.columns = blocks.profiles.iter().map(|profile| xxh3_64(profile.name.as_bytes())).collect();
                 let added = added_columns::values(&file, &blocks.profiles, self.settings)?;
                 blocks.add_constants(&added, self.spool)?;
                 match file.digest.filter(|_| self.options.identity == Identity::Digest) {

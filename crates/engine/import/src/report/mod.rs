@@ -21,7 +21,7 @@ use serde::Serialize;
 
 pub use note::Note;
 
-use crate::bad_files::LISTED_FILES_MAX;
+use crate::bad_files::list_names;
 
 /// The outcome of an import.
 ///
@@ -160,8 +160,7 @@ impl fmt::Display for Report {
             );
         }
         if self.files > 1 && !self.empty_files.is_empty() {
-            let listed = &self.empty_files[..self.empty_files.len().min(LISTED_FILES_MAX)];
-            add("No rows:", format!("{}: {}", plural(self.empty_files.len(), "file"), listed.join(", ")));
+            add("No rows:", list_names(&self.empty_files));
         }
         let filtered =
             if self.rows_filtered > 0 { format!(" + {} filtered", self.rows_filtered) } else { String::new() };

@@ -103,6 +103,14 @@ fn one_error_names_every_bad_file() {
 }
 
 #[test]
+fn a_file_without_any_usual_column_is_named() {
+    let texts = ["<html>\n<p>busy</p>\n", "a,b\n1,2\n", "a,c\n3,4\n", "a,b\n5,6\n"];
+    let inputs = Vec::from_iter(texts.iter().enumerate().map(|(number, text)| file(&format!("{number}.csv"), text)));
+    let prepared = prepare(inputs, &options("constants = { site = 'roof' }")).unwrap();
+    assert!(has_note(&prepared, "1 file: 0.csv."), "{}", prepared.report);
+}
+
+#[test]
 fn at_most_twenty_files_are_listed() {
     let files = |count: usize, text: fn(usize) -> String| {
         Vec::from_iter((0..count).map(|number| file(&format!("{number:02}.csv"), text(number))))
