@@ -161,10 +161,10 @@ fn an_incomplete_day_is_high_if_its_hours_suffice_but_not_in_a_complete_year() {
 
 #[test]
 fn a_count_is_met_if_it_allows_all_missing_days() {
-    // Two summer months lack four days each, so the year is incomplete.
-    let summer = || (0..365).filter(|day| !(116..124).contains(day));
+    // April and May have 26 days each, so the year is incomplete.
+    let summer = || (0..365).filter(|day| !(116..125).contains(day));
     for (high_days, is_over, shown) in
-        [(2, true, "2 days: met"), (3, true, "3 days: incomplete"), (2, false, "2 days: year not over")]
+        [(1, true, "1 days: met"), (2, true, "2 days: incomplete"), (1, false, "1 days: year not over")]
     {
         let ozone = Case { is_over, ..case(Uk, "OZONE", "UG/M3") }.days(summer(), 50.0).days(0..high_days, 110.0);
         assert_eq!(ozone.show("daily max 8-hour means above 100"), shown);
