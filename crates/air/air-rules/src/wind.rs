@@ -28,6 +28,16 @@ const RINGS_MAX: usize = 15;
 /// Greater speeds are codes for errors, such as 99.9 and 999. No hourly mean in m/s comes near.
 const SPEED_MAX: f64 = 99.0;
 
+/// The points of the compass, clockwise from north.
+const COMPASS_POINTS: [&str; 16] =
+    ["N", "NNE", "NE", "ENE", "E", "ESE", "SE", "SSE", "S", "SSW", "SW", "WSW", "W", "WNW", "NW", "NNW"];
+
+/// Converts one of the 16 points of the compass, such as `NNW`, to degrees from 0 to 337.5. Case is ignored.
+pub fn compass_degrees(point: &str) -> Option<f64> {
+    let index = COMPASS_POINTS.iter().position(|name| name.eq_ignore_ascii_case(point.trim()))?;
+    Some(index as f64 * 22.5)
+}
+
 /// An hour that has a concentration and a wind speed. All numbers are finite.
 #[derive(Debug, Clone, Copy)]
 pub struct Hour {

@@ -1,15 +1,17 @@
 //! Extends the declaration of a table to the columns that its instruments write.
 //!
-//! Invariant: the meaning of a column, and its rank among alternatives, depend neither on other columns nor on the order
-//! in which they appear.
+//! Invariant: the meaning of a number, and its rank among alternatives, depend neither on the other devices of the table
+//! nor on the order in which they appear.
 
 use arrow_schema::DataType;
 use overlay_air_rules::units::KnownUnit;
 use overlay_core::declaration::{Checks, ColumnKind, Correction, Declaration, DeclaredValue, Term, VALUES_MAX};
+use overlay_core::quote::identifier;
 use overlay_core::table::{ColumnDef, ColumnRole, TableDefinition};
 use overlay_core::{TableSchema, observations, readings, value_expression};
 
 use crate::mapping::{Column, Columns, STANDARD};
+use crate::vocabulary::{Quantity, quantities};
 use crate::{CHANNEL_SUFFIXES, POSITION_COLUMNS, SITE_TAG, UNCORRECTED_COLUMN, base_name};
 
 /// A declaration with nothing but the site.
@@ -48,13 +50,9 @@ pub fn extension(table: &TableSchema, written: &Columns, assigned: Option<&str>)
     // If room is short, the standard columns have priority.
     let (standard, own): (Vec<_>, Vec<_>) = wanted.iter().partition(|(name, _)| STANDARD.columns.contains_key(*name));
     for (name, column) in standard.into_iter().chain(own) {
-        let channels = CHANNEL_SUFFIXES.map(|suffix| format!("{name}{suffix}"));
-        for names in [channels.as_slice(), std::slice::from_ref(name)] {
-            if names.iter().any(|name| has_column(table, name)) {
-                insert(&mut next, names, column, table, &wanted);
-            }
-        }
+        insert_present(&mut next, name, column, table, &wanted);
     }
+    divide_ambiguous_columns(&mut next, table, &wanted);
     add_corrections(&mut next, table, &wanted);
 
     let has_position = POSITION_COLUMNS.into_iter().all(|name| {
@@ -99,9 +97,17 @@ pub fn conflicting_column<'a>(table: &'a TableDefinition, columns: &Columns) -> 
 }
 
 /// Returns a column of the table that its views do not read, and to which a device could give a meaning. It can write
-/// the standard columns and `columns`.
+/// the standard columns, `columns`, and fields with the usual names of further parameters.
 pub fn undeclared_column(table: &TableSchema, columns: Columns) -> Option<&str> {
-    let written = STANDARD.columns.clone().into_iter().chain(columns).collect();
+    let mut written: Columns = STANDARD.columns.clone().into_iter().chain(columns).collect();
+    for Quantity { name, parameter, column, .. } in quantities_of(table) {
+        let mut values = table.declaration.iter().flat_map(|declaration| &declaration.values);
+        if let Some(column) = column
+            && !values.any(|value| has_parameter(value, parameter))
+        {
+            written.entry(name.to_owned()).or_insert(column);
+        }
+    }
     let extended = extension(table, &written, None)?.declaration;
     let is_declared = |name| table.declaration.as_ref().is_some_and(|it| describe_column(it, name).is_some());
     let mut names = table.columns.iter().map(|column| column.name.as_str());
@@ -114,7 +120,8 @@ pub fn describe_column(declaration: &Declaration, column: &str) -> Option<String
     if declaration.sites.is_none() && position.into_iter().flatten().any(|name| name == column) {
         return Some(format!("the position in {column}"));
     }
-    let value = declaration.values.iter().find(|value| reads_column(value, column))?;
+    let named = declaration.values.iter().find(|value| value.column == column);
+    let value = named.or_else(|| declaration.values.iter().find(|value| reads_column(value, column)))?;
     let (Term::Constant(parameter) | Term::Column(parameter)) = &value.parameter;
     let unit = match &value.unit {
         Some(Term::Constant(unit)) if KnownUnit::find(unit).is_none() => format!(":{unit} (unknown unit)"),
@@ -124,15 +131,76 @@ pub fn describe_column(declaration: &Declaration, column: &str) -> Option<String
     Some(format!("{parameter}{unit} in {column}"))
 }
 
+/// Makes a value convert points of the compass to degrees, if it is a direction whose column has strings.
+pub fn with_compass_points(mut value: DeclaredValue, table: &TableDefinition) -> DeclaredValue {
+    let is_direction = has_parameter(&value, "WD") || has_parameter(&value, "RWD");
+    let column = table.columns.iter().find(|column| column.name.eq_ignore_ascii_case(&value.column));
+    if let Some(ColumnDef { name, .. }) = column
+        && is_direction
+        && value.expression.is_none()
+        && ColumnKind::Number.check(table, name).is_err()
+        && ColumnKind::Text.check(table, name).is_ok()
+    {
+        value.expression = Some(format!("compass_degrees({})", identifier(name)));
+    }
+    value
+}
+
+/// Reads a shared column by the other fields of its row, where these can change its meaning. One table may have devices
+/// whose `pm10` is PM10, and others that send `pm100` and whose `pm10` is PM1.
+fn divide_ambiguous_columns(next: &mut Declaration, table: &TableDefinition, wanted: &Columns) {
+    let quantities = quantities_of(table);
+    for quantity in &quantities {
+        let (Some(alias), Some(beside), Some(column)) = (quantity.alias(), quantity.beside, &quantity.column) else {
+            continue;
+        };
+        if let Some(Quantity { column: Some(other), .. }) = quantities.iter().find(|other| other.name == beside) {
+            insert_present(next, beside, other, table, wanted);
+        }
+        for suffix in [""].into_iter().chain(CHANNEL_SUFFIXES) {
+            let [name, beside, alias] = [quantity.name, beside, &alias].map(|name| format!("{name}{suffix}"));
+            let Some(value) = next.values.iter_mut().find(|value| value.column == name) else { continue };
+            let is_decided = value.expression.is_some() || has_parameter(value, quantity.parameter);
+            if is_decided || !has_column(table, &name) || !has_column(table, &beside) {
+                continue;
+            }
+            let when = |test| Some(format!("CASE WHEN {} {test} THEN {} END", identifier(&beside), identifier(&name)));
+            value.expression = when("IS NULL");
+            if next.values.len() < VALUES_MAX && next.values.iter().all(|value| value.column != alias) {
+                let added = declared_value(&alias, column);
+                next.values.extend(added.map(|added| DeclaredValue { expression: when("IS NOT NULL"), ..added }));
+            }
+        }
+    }
+}
+
+/// Returns the meanings of the numeric columns, without the suffixes of channels.
+fn quantities_of(table: &TableDefinition) -> Vec<Quantity<'_>> {
+    let numeric = table.columns.iter().filter(|column| column.data_type.is_numeric());
+    quantities(&Vec::from_iter(numeric.map(|column| base_name(&column.name))))
+}
+
+/// Declares the column `name` and its channels, as far as the table has them.
+fn insert_present(next: &mut Declaration, name: &str, column: &Column, table: &TableDefinition, wanted: &Columns) {
+    let channels = CHANNEL_SUFFIXES.map(|suffix| format!("{name}{suffix}"));
+    for names in [channels.as_slice(), &[name.to_owned()]] {
+        if names.iter().any(|name| has_column(table, name)) {
+            insert(next, names, column, table, wanted);
+        }
+    }
+}
+
 /// Declares one column or two channels, unless the operator has decided on them or there is no room.
 fn insert(next: &mut Declaration, names: &[String], column: &Column, table: &TableDefinition, wanted: &Columns) {
     let mut added = Vec::new();
     for name in names {
         let is_declared = next.values.iter().any(|value| value.column == *name || reads_column(value, name));
-        if is_declared || next.removed.contains(name) || ColumnKind::Number.check_if_present(table, name).is_err() {
+        let Some(value) = declared_value(name, column) else { return };
+        let mut value = with_compass_points(value, table);
+        let has_numbers = value.expression.is_some() || ColumnKind::Number.check_if_present(table, name).is_ok();
+        if is_declared || next.removed.contains(name) || !has_numbers {
             return;
         }
-        let Some(mut value) = declared_value(name, column) else { return };
         value.checks.is_channel = names.len() == 2;
         added.push(value);
     }
@@ -223,5 +291,9 @@ fn is_uncorrected(value: &DeclaredValue) -> bool {
 }
 
 fn is_humidity(value: &DeclaredValue) -> bool {
-    matches!(&value.parameter, Term::Constant(parameter) if parameter == "RHUM")
+    has_parameter(value, "RHUM")
+}
+
+fn has_parameter(value: &DeclaredValue, name: &str) -> bool {
+    matches!(&value.parameter, Term::Constant(parameter) if parameter == name)
 }

@@ -1,7 +1,7 @@
 //! Binds the keys of one sender to columns.
 //!
 //! Invariant: a column keeps its key, whatever later messages send or omit. Only an assignment or a changed mapping
-//! replaces it, and an indoor key yields once to an outdoor one.
+//! replaces it, an indoor key yields once to an outdoor one, and `pm10` to `pm100`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::mapping::{Channel, Column, Columns, Key, Mapping, NUMBER_COLUMNS, Placement, Rule, STANDARD};
 use crate::message::Entries;
+use crate::vocabulary::{Quantity, quantities};
 use crate::{POSITION_COLUMNS, base_name};
 
 /// The limits of the unbound keys that an instrument lists. A sender of ever new keys stops changing it there.
@@ -93,6 +94,7 @@ impl Instrument {
         }
         self.has_own_correction |= later.has_own_correction;
         if let Some(mapping) = mapping {
+            self.note_context(later.bindings.keys().chain(&later.unbound), mapping);
             self.drop_obsolete_bindings(mapping);
             for (key, binding) in &later.bindings {
                 let is_free = self.is_free(&binding.column, binding.channel, mapping);
@@ -111,6 +113,14 @@ impl Instrument {
         let Some(mapping) = mapping else {
             let mut columns = STANDARD.columns.clone();
             columns.retain(|name, _| self.unbound.iter().any(|field| base_name(field) == name));
+            // As in a mapping, a parameter gets only the best of its names.
+            for quantity in self.fields() {
+                if let Some(column) = quantity.column
+                    && columns.values().all(|other| other.parameter != column.parameter)
+                {
+                    columns.entry(quantity.name.to_owned()).or_insert(column);
+                }
+            }
             return columns;
         };
         self.bindings.values().map(|binding| (binding.column.clone(), binding.meaning(mapping))).collect()
@@ -125,7 +135,27 @@ impl Instrument {
         for (key, binding) in &self.bindings {
             keys.insert(key.as_str(), Some(self.column_of(binding)));
         }
+        if mapping.is_none() {
+            for quantity in self.fields().into_iter().filter(|quantity| self.has_key(quantity.name)) {
+                keys.extend(quantity.alias().map(|alias| (quantity.name, Some(alias))));
+            }
+        }
         keys
+    }
+
+    /// Returns the meanings of the fields of line protocol, without the suffixes of channels.
+    fn fields(&self) -> Vec<Quantity<'_>> {
+        quantities(&Vec::from_iter(self.unbound.iter().map(|field| base_name(field))))
+    }
+
+    /// Lists those of `keys` that change the meaning of others. This must precede any binding.
+    fn note_context(&mut self, keys: impl Iterator<Item: AsRef<str>>, mapping: &Mapping) {
+        for key in keys {
+            let key = key.as_ref();
+            if mapping.rules().any(|rule| rule.beside.matches(key) || rule.not_beside.matches(key)) {
+                self.note_key(key);
+            }
+        }
     }
 
     /// Binds the new keys of a reading to the columns that are still free.
@@ -137,9 +167,10 @@ impl Instrument {
             }
         }
         self.has_own_correction |= shows_own_correction(entries, mapping);
+        let mut numbers = entries.numbers(mapping);
+        self.note_context(numbers.iter().map(|(key, _)| key), mapping);
         self.drop_obsolete_bindings(mapping);
 
-        let mut numbers = entries.numbers(mapping);
         numbers.retain(|(key, _)| !self.bindings.contains_key(*key));
         let mut keys = Vec::from_iter(numbers.iter().filter_map(|(key, _)| mapping.key(key)));
         keys.retain(|key| key.placement().is_none_or(|named| named == self.assumed_placement()));
@@ -259,10 +290,11 @@ impl Instrument {
         })
     }
 
-    /// Returns whether a rule suits the placement and the correction of the device.
+    /// Returns whether a rule suits the placement, the keys and the correction of the device.
     fn follows(&self, rule: &Rule) -> bool {
         (!rule.is_indoor || self.assumed_placement() == Placement::Indoor)
             && (!rule.is_own_correction || self.has_own_correction)
+            && rule.suits(self.bindings.keys().chain(&self.unbound))
     }
 
     fn drop_obsolete_bindings(&mut self, mapping: &Mapping) {

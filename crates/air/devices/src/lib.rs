@@ -1,6 +1,7 @@
 //! Converts the messages of air sensors to line protocol. `docs/reference/mappings.md` specifies the format.
 //!
 //! - `mapping` parses the files, of which `mappings/` has the shipped ones.
+//! - [`vocabulary`] gives the names of fields and imported columns the meanings that mappings give to keys.
 //! - `message` flattens a body to keys and values.
 //! - [`instrument`] binds each key of a sender to a column, and [`assign`] lets an operator do so.
 //! - [`registry`] holds the instruments of a table.
@@ -34,6 +35,7 @@ mod lead;
 mod mapping;
 mod message;
 pub mod registry;
+pub mod vocabulary;
 
 pub use convert::{Readings, SITE_BYTES_MAX};
 pub use lead::Lead;

@@ -39,9 +39,14 @@ static SHIPPED: LazyLock<[Arc<Mapping>; 9]> = LazyLock::new(|| {
     files.map(|file| Arc::new(Mapping::parse(file).expect("the shipped mappings are tested")))
 });
 
+pub static STANDARD_FILE: LazyLock<toml::Table> =
+    LazyLock::new(|| include_str!("../mappings/shared/standard.toml").parse().expect("the file is tested"));
+
 /// The columns that all mappings share, and the usual spellings of their keys.
 pub static STANDARD: LazyLock<Mapping> = LazyLock::new(|| {
-    let mut standard = Mapping::load(include_str!("../mappings/shared/standard.toml")).expect("the file is tested");
+    let mut file = STANDARD_FILE.clone();
+    file.remove("names");
+    let mut standard: Mapping = file.try_into().expect("the file is tested");
     for rule in &mut standard.values {
         rule.is_usual = true;
     }
@@ -83,7 +88,7 @@ pub struct Mapping {
     keep: Pattern,
     pub(crate) keeps_unknown: bool,
     pub(crate) own_correction: Vec<[String; 3]>,
-    values: Vec<Rule>,
+    pub(crate) values: Vec<Rule>,
     pub columns: Columns,
 }
 
@@ -106,6 +111,9 @@ pub struct Rule {
     pub column: String,
     pub key: Pattern,
     pub key_b: Pattern,
+    /// A key that the sender must have as well, and one that it must not have.
+    pub beside: Pattern,
+    pub not_beside: Pattern,
     pub unit: Option<String>,
     pub unit_key: Pattern,
     pub scale: Option<f64>,
@@ -142,7 +150,7 @@ pub enum Placement {
 pub struct Key<'a> {
     pub text: &'a str,
     /// The text without a unit, if the usual spellings apply to the key.
-    name: Option<&'a str>,
+    pub name: Option<&'a str>,
     pub unit: Option<&'a str>,
 }
 
@@ -251,12 +259,7 @@ impl Mapping {
         if !self.usual.matches(text) {
             return Some(Key { text, name: None, unit: None });
         }
-        let quantity = text.strip_suffix("/value").unwrap_or(text);
-        let (name, unit) = match UNIT_IN_KEY.captures(quantity).map(|parts| parts.extract()) {
-            Some((_, [name, unit])) => (name, Some(unit)),
-            None => (quantity, None),
-        };
-        Some(Key { text, name: (!STANDARD.skip.matches(name)).then_some(name), unit })
+        Some(Key::usual(text))
     }
 
     /// Returns whether the numbers of a key are stored even if they fill no column.
@@ -283,6 +286,12 @@ impl Rule {
     /// Returns the channels that the rule fills.
     pub fn channels(&self) -> &'static [Channel] {
         if self.key_b.is_set() { &[Channel::A, Channel::B] } else { &[Channel::Only] }
+    }
+
+    /// Returns whether the rule applies to a sender of these keys.
+    pub fn suits(&self, keys: impl IntoIterator<Item: AsRef<str>> + Clone) -> bool {
+        let has = |pattern: &Pattern| keys.clone().into_iter().any(|key| pattern.matches(key.as_ref()));
+        (!self.beside.is_set() || has(&self.beside)) && !(self.not_beside.is_set() && has(&self.not_beside))
     }
 
     /// Returns whether the rule gives this channel to a key.
@@ -319,6 +328,16 @@ impl Placement {
 }
 
 impl Key<'_> {
+    /// Prepares a key to which the usual spellings apply.
+    pub fn usual(text: &str) -> Key<'_> {
+        let quantity = text.strip_suffix("/value").unwrap_or(text);
+        let (name, unit) = match UNIT_IN_KEY.captures(quantity).map(|parts| parts.extract()) {
+            Some((_, [name, unit])) => (name, Some(unit)),
+            None => (quantity, None),
+        };
+        Key { text, name: (!STANDARD.skip.matches(name)).then_some(name), unit }
+    }
+
     /// Returns the placement that the name states.
     pub fn placement(&self) -> Option<Placement> {
         let name = self.name?;

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 use chrono::{DateTime, NaiveDateTime};
+use overlay_air_rules::wind::compass_degrees;
 use regex::Regex;
 use serde_json::value::RawValue;
 
@@ -21,6 +22,8 @@ const LISTED_READINGS_MAX: usize = 500;
 const INDEXED_ITEMS_MAX: usize = 16;
 /// The start of 2010. A clock that was never set counts from 1970 or 2000.
 const TIME_MIN_US: i64 = 1_262_304_000_000_000;
+/// The column whose keys may have points of the compass.
+const DIRECTION_COLUMN: &str = "wind_direction_deg";
 /// The units that the decoders of Synetica and Yosensi misspell.
 const MISSPELLED_UNITS: [(&str, &str); 2] = [("pbb", "ppb"), ("pug/m3]", "ug/m3")];
 
@@ -86,6 +89,13 @@ pub fn read(message: &Message, mapping: &Mapping) -> Result<Vec<Entries>, Messag
     }
     reader.current.time_ns = reader.current.text(&mapping.time).and_then(|text| reader.time_ns(text));
     reader.listed.insert(0, reader.current);
+    for (key, text) in reader.listed.iter_mut().flat_map(|entries| &mut entries.texts) {
+        if let Some(degrees) = compass_degrees(text)
+            && mapping.first_rule(key).is_some_and(|rule| rule.column == DIRECTION_COLUMN)
+        {
+            *text = degrees.to_string();
+        }
+    }
     Ok(reader.listed)
 }
 

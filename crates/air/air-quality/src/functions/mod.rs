@@ -26,6 +26,7 @@ use overlay_air_rules::indices::{self, Index};
 use overlay_air_rules::names::{parameter_name, unit_name};
 use overlay_air_rules::stuck;
 use overlay_air_rules::units::{self, KnownUnit, Unit};
+use overlay_air_rules::wind::compass_degrees;
 use overlay_core::Date;
 use overlay_core::air_index::AirIndex;
 use overlay_core::aqi::{Parameter, Pollutant, Standard, category, category_color, category_name, is_mobile};
@@ -124,6 +125,10 @@ pub fn functions() -> Vec<Arc<ScalarUDF>> {
         function("skip_lost(number)", &[Number], Boolean, |args| each_row::<BooleanArray, _>(args, |_| Ok(Some(true)))),
         function("parameter_name(text)", &[Name], Utf8, |args| {
             map_strings::<StringArray, _>(args, shared_parameter_name)
+        }),
+        function("compass_degrees(text)", &[Text], Float64, |args| {
+            let mut points = Strings::new(&args[0], |text| Ok(compass_degrees(text).or(text.trim().parse().ok())))?;
+            each_row::<Float64Array, _>(args, |row| Ok(points.get(row)?.flatten()))
         }),
         function("unit_name(text)", &[Name], Utf8, |args| map_strings::<StringArray, _>(args, shared_unit_name)),
         function("is_mobile(full_aqs_id)", &[Text], Boolean, |args| {

@@ -4,7 +4,7 @@ use arrow::datatypes::{DataType, TimeUnit};
 use overlay_core::TableSchema;
 use overlay_core::declaration::{Declaration, Number, SitesTable, Term, VALUES_MAX};
 use overlay_core::table::{ColumnDef, ColumnRole, Granularity, TableDefinition, dictionary_type};
-use overlay_devices::declare::extension;
+use overlay_devices::declare::{extension, undeclared_column};
 use overlay_devices::instrument::Instrument;
 use overlay_devices::{Columns, Mapping};
 
@@ -144,4 +144,47 @@ fn columns_of_a_mapping_are_declared_up_to_the_limit() {
     assert_eq!(summary(&full).split(' ').next(), Some("pm25"));
     assert_eq!(full.values[63].parameter, Term::Constant("GAS72".to_owned()));
     assert_eq!(extension(&table(Some(&full), &fields), &mapping.columns, None), None);
+}
+
+/// Lists each value as `NAME=PARAMETER:UNIT`, followed by its expression.
+fn meanings(declaration: &Declaration) -> Vec<String> {
+    let mut meanings = Vec::new();
+    for value in &declaration.values {
+        let (Term::Constant(parameter), Some(Term::Constant(unit))) = (&value.parameter, &value.unit) else { panic!() };
+        let expression = value.expression.as_deref().unwrap_or_default();
+        meanings.push(format!("{}={parameter}:{unit} {expression}", value.column).trim().to_owned());
+    }
+    meanings.sort();
+    meanings
+}
+
+#[test]
+fn fields_have_the_meanings_of_keys() {
+    let fields = "pm2_5_a pm2_5_b temp_f case_temp_f rh no2 o3_ppm indoor_co2 pm10_raw barometer";
+    let expected =
+        ["o3_ppm=OZONE:PPM", "pm2_5_a=PM2.5:UG/M3", "pm2_5_b=PM2.5:UG/M3", "rh=RHUM:PERCENT", "temp_f=TEMP:F"];
+    assert_eq!(meanings(&next(None, fields).unwrap()), expected);
+    let expected = ["pm100_env=PM10:UG/M3", "pm10_env=PM1:UG/M3"];
+    assert_eq!(meanings(&next(None, "pm10_standard pm100_standard pm10_env pm100_env").unwrap()), expected);
+}
+
+#[test]
+fn pm10_is_pm1_only_in_the_rows_that_have_pm100() {
+    let expected = [
+        "pm100=PM10:UG/M3",
+        r#"pm10=PM10:UG/M3 CASE WHEN "pm100" IS NULL THEN "pm10" END"#,
+        r#"pm10_as_pm1=PM1:UG/M3 CASE WHEN "pm100" IS NOT NULL THEN "pm10" END"#,
+    ];
+    for earlier in [None, next(None, "pm10"), next(None, "pm100")] {
+        let declaration = next(earlier.as_ref(), "pm10 pm100").unwrap();
+        assert_eq!(meanings(&declaration), expected);
+        assert_eq!(next(Some(&declaration), "pm10 pm100"), None);
+    }
+}
+
+#[test]
+fn a_stored_column_that_a_field_could_declare_is_found() {
+    let declaration = next(None, "pm25").unwrap();
+    assert_eq!(undeclared_column(&table(Some(&declaration), "pm25 dust rh"), Columns::new()), Some("rh"));
+    assert_eq!(undeclared_column(&table(Some(&declaration), "pm25 dust"), Columns::new()), None);
 }

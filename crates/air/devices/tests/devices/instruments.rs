@@ -244,3 +244,24 @@ fn registry_stores_equal_instruments_once_and_is_bounded() {
         }
     }
 }
+
+#[test]
+fn pm10_is_pm1_once_pm100_has_appeared() {
+    let mut node = Sender::new("esphome");
+    assert_eq!(node.send("pm10=3"), "pm10=3");
+    let mut stored = node.instrument.clone();
+    assert_eq!(node.send("pm100=9"), "pm10=9");
+    assert_eq!(node.send("pm10=3"), "pm1=3");
+    for earlier in [&mut stored, &mut Instrument::default()] {
+        earlier.merge(&node.instrument, Some(&node.mapping));
+        assert_eq!(*earlier, node.instrument);
+    }
+    let entries = "object/pm10_standard=3 object/pm25_standard=5 object/pm100_standard=9";
+    assert_eq!(Sender::new("chirpstack").send(entries), "pm1=3 pm10=9 pm25=5");
+}
+
+#[test]
+fn only_a_direction_has_points_of_the_compass() {
+    let row = Sender::new("chirpstack").send("object/wind_dir=NNW object/pm25=N object/temp=4");
+    assert_eq!(row, "temperature=4 wind_direction_deg=337.5");
+}

@@ -5,6 +5,7 @@ mod declarations;
 mod format;
 mod instruments;
 mod requests;
+mod vocabulary;
 
 use std::collections::BTreeMap;
 

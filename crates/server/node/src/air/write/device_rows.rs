@@ -169,7 +169,7 @@ pub fn charge(
 }
 
 /// Returns the value of a tag or of a string field.
-fn text(values: &ArrayRef, row: usize) -> Option<&str> {
+pub fn text(values: &ArrayRef, row: usize) -> Option<&str> {
     match values.as_dictionary_opt::<Int32Type>() {
         Some(tags) => text(tags.values(), tags.key(row)?),
         None => Some(values.as_string_opt::<i32>()?.value(row)),

@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use arrow::array::{Array, RecordBatch};
+use overlay_air_rules::wind::compass_degrees;
 use overlay_cluster::devices::DeviceGrant;
 use overlay_devices::clocks::{Correction, Delivery, Sample};
 use overlay_devices::instrument::Instrument;
@@ -13,7 +14,7 @@ use overlay_devices::{Mapping, Message, MessageError, SITE_BYTES_MAX};
 use overlay_transport::principal::Principal;
 
 use super::device_records::{DeviceRecords, device_id};
-use super::device_rows::rows_by_site;
+use super::device_rows::{rows_by_site, text};
 use super::instruments::{InstrumentCache, UNSTORED_MAX};
 
 /// The instruments of one request.
@@ -76,15 +77,19 @@ impl Senders {
         Ok((lines, correction))
     }
 
-    /// Notes the numeric fields that each site has in the rows of line protocol at `positions`, except the `rejected`.
+    /// Notes the fields with numbers or points of the compass that each site has in the rows of line protocol at
+    /// `positions`, except the `rejected`.
     pub fn note_fields(&mut self, rows: &RecordBatch, positions: Range<usize>, rejected: &BTreeSet<usize>) {
         for (site, mut own_rows) in rows_by_site(rows, positions) {
             own_rows.retain(|row| !rejected.contains(row));
             let mut instrument = self.get(site);
             let mut is_changed = false;
             for (field, values) in rows.schema_ref().fields().iter().zip(rows.columns()) {
-                let has_number = field.data_type().is_numeric() && own_rows.iter().any(|row| values.is_valid(*row));
-                if has_number && !instrument.has_key(field.name()) {
+                let is_number =
+                    |row| field.data_type().is_numeric() || text(values, row).and_then(compass_degrees).is_some();
+                if !instrument.has_key(field.name())
+                    && own_rows.iter().any(|&row| values.is_valid(row) && is_number(row))
+                {
                     instrument.note_key(field.name());
                     is_changed |= instrument.has_key(field.name());
                 }
