@@ -9,14 +9,14 @@ use std::time::Duration;
 
 use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
-use overlay_air_quality::operations::declare::Measure;
+use overlay_air_quality::operations::declare::{Measure, Sample};
 use overlay_client::Client;
-use overlay_core::DateRange;
 use overlay_core::api::request::{BoundingBox, QueryKind, QuerySpec, RangeFilter, default_table};
 use overlay_core::declaration::Declaration;
 use overlay_core::quote::{identifier, literal};
 use overlay_core::suggestion::suggestion;
 use overlay_core::time_zone::TimeZone;
+use overlay_core::{DateRange, TableSchema};
 use overlay_engine::message::ScanPath;
 use overlay_node::query::local::LocalQueryEngine;
 use overlay_output::format_cells;
@@ -28,6 +28,9 @@ use crate::cli::commands::get::KeySearch;
 
 /// Time limit for computing a note.
 const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Time limit for reading a sample of a table, which scans its time column.
+const SAMPLE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Maximum number of parameter names fetched for suggestions.
 const PARAMETERS_MAX: u64 = 40;
@@ -77,6 +80,13 @@ pub async fn check_codes(executor: QueryExecutor<'_>, table: &str, column: &str)
     let lookup = executor.query_rows(QueryKind::Sql(sql), PARAMETERS_MAX);
     let codes = tokio::time::timeout(DIAGNOSIS_TIMEOUT, lookup).await.ok().flatten()?.concat().join(", ");
     (!codes.is_empty()).then(|| format!("Warning: {column} has unknown AQS codes, whose readings get no AQI: {codes}."))
+}
+
+/// Returns a sample of a table that has about `rows` rows. It is empty if it cannot be read in time.
+pub async fn sample(client: &Client, table: &str, schema: &TableSchema, rows: u64) -> Sample {
+    let Some(sql) = Sample::statement(table, schema, rows) else { return Sample::default() };
+    let lookup = QueryExecutor::Leader(client, TimeZone::default()).query_rows(QueryKind::Sql(sql), u64::MAX);
+    Sample(tokio::time::timeout(SAMPLE_TIMEOUT, lookup).await.ok().flatten().unwrap_or_default())
 }
 
 /// Returns the parameters and units of a declared table. Those in columns are omitted if they cannot be read in time.

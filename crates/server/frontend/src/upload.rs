@@ -89,7 +89,7 @@ pub trait ImportService: Send + Sync + 'static {
         token: Option<Credential>,
     ) -> BoxFuture<'a, Result<(), Failure>>;
 
-    /// Declares a table as the names of its columns suggest, unless `is_dry_run`. Returns the equivalent command.
+    /// Declares a table as its columns and rows suggest, unless `is_dry_run`. Returns the equivalent command.
     ///
     /// # Errors
     /// Fails if the names suggest no complete declaration, or as an import does.

@@ -16,7 +16,7 @@ use overlay_transport::services::TableEdit;
 use super::network::choose;
 use super::session::Session;
 use crate::cli::commands::table::{edit, fetch_entries, find_schema};
-use crate::cli::empty_result::{QueryExecutor, check_codes, measures};
+use crate::cli::empty_result::{QueryExecutor, check_codes, measures, sample};
 use crate::cli::error::{CliError, Exit, to_cli_error};
 
 #[derive(Debug, Args)]
@@ -93,6 +93,8 @@ pub async fn run(client: &Client, args: DeclareArgs) -> Result<Exit, CliError> {
     let DeclareArgs { name, values, site, parameter, unit, monitor, sites, site_name, latitude, longitude, .. } = args;
     let entries = fetch_entries(client).await?;
     let schema = find_schema(&entries, &name)?;
+    let current = entries.iter().find(|(other, _)| *other == name).and_then(|(_, entry)| entry.current());
+    let rows = current.map_or(0, |version| version.rows());
     let rules = RulesChoice { jurisdiction: args.jurisdiction, limits: None };
     if values.is_empty() && rules.jurisdiction.is_some() {
         choose(client, &name, rules).await.map_err(to_cli_error(client))?;
@@ -105,8 +107,11 @@ pub async fn run(client: &Client, args: DeclareArgs) -> Result<Exit, CliError> {
                 println!("overlay {}", declare::command(&name, declaration));
                 Ok(Exit::OK)
             }
-            None => Err(CliError::new(Exit::USAGE, format!("table {name} has no declaration"))
-                .hint(declare::advice(&name, schema))),
+            None => Err(CliError::new(Exit::USAGE, format!("table {name} has no declaration")).hint(declare::advice(
+                &name,
+                schema,
+                &sample(client, &name, schema, rows).await,
+            ))),
         };
     }
     let mut options = Options {
@@ -137,6 +142,10 @@ pub async fn run(client: &Client, args: DeclareArgs) -> Result<Exit, CliError> {
         options.take_position(&name, schema).map_err(|error| CliError::new(Exit::USAGE, error.to_string()))?;
     let declaration =
         options.declare(&name, schema, sites).map_err(|error| CliError::new(Exit::USAGE, error.to_string()))?;
+    if declaration.site.column().is_none() {
+        declare::check_site(&declaration, schema, &sample(client, &name, schema, rows).await)
+            .map_err(|error| CliError::new(Exit::USAGE, error.to_string()))?;
+    }
     let assumptions = declare::assumptions(&declaration, schema, position.is_some());
     let mut notes = declare::twin_notes(&name, &declaration.values);
     if !declaration.is_checked {

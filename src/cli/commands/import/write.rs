@@ -22,6 +22,7 @@ use super::Import;
 use super::progress::ImportProgress;
 use crate::cli::commands::air::network::describe_jurisdiction;
 use crate::cli::commands::table::adoption_note;
+use crate::cli::empty_result::sample;
 use crate::cli::error::{CliError, Exit, to_cli_error};
 
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
@@ -71,6 +72,7 @@ impl Import<'_> {
         let started = Instant::now();
         let outcome = self.upload(partition_dir, table_write, &uploaded).await?;
         self.print_outcome(schema, &outcome, &uploaded, started.elapsed());
+        self.advise_on_declaration(schema, &outcome).await;
         if outcome.nodes_notified == 1 && outcome.replicas > 0 && !outcome.summary.is_unchanged() {
             let status = self.interrupt.guard(self.client.status(Duration::from_secs(2))).await;
             if status.is_ok_and(|status| !status.is_ok_and(|status| status.is_single_node())) {
@@ -186,17 +188,31 @@ impl Import<'_> {
             };
             eprintln!("query it with: overlay{} sql \"{sql}\"", self.config_flag);
         }
+    }
+
+    async fn advise_on_declaration(&self, schema: &TableSchema, outcome: &WriteOutcome) {
+        let name = &self.table;
+        let summary = &outcome.summary;
+        if summary.is_unchanged() {
+            return;
+        }
         let previous = self.entry.as_ref().and_then(|entry| entry.current()).map(|version| &version.schema);
         match previous.and_then(|previous| previous.declaration.as_ref()).map(|kept| kept.check(schema)) {
             Some(Err(reason)) => eprintln!("warning: {name} has lost its declaration and its views: {reason}"),
-            None if summary.rows_before == 0 => declare::suggest(name, schema).iter().for_each(|suggestion| {
-                let declare::Suggestion { command, instruction } = suggestion;
+            // Only a table of air quality is worth a sample.
+            None if summary.rows_before == 0 && declare::suggest(name, schema, &Default::default()).is_some() => {
+                let Ok(sample) = self.interrupt.guard(sample(self.client, name, schema, summary.rows)).await else {
+                    return;
+                };
+                let Some(declare::Suggestion { command, instruction }) = declare::suggest(name, schema, &sample) else {
+                    return;
+                };
                 eprintln!(
                     "for hourly and daily values with the AQI{instruction}: overlay{} {command}",
                     self.config_flag
                 );
                 eprintln!("a reference monitor needs --checked, and rules other than the US's need --jurisdiction");
-            }),
+            }
             _ => {}
         }
     }

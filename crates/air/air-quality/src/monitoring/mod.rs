@@ -21,7 +21,7 @@ use serde_json::Value;
 
 use crate::model::layout::has_views;
 use crate::model::site_tables::has_status;
-use crate::operations::declare::advice;
+use crate::operations::declare::{Sample, advice};
 pub use crate::views::current::pollutants;
 use crate::views::current::{self, is_pollutant};
 use crate::views::health::REASON_COLUMN;
@@ -58,7 +58,7 @@ pub fn check_views(table: &str, schema: &TableSchema) -> Result<(), MonitoringEr
     if has_views(schema) {
         return Ok(());
     }
-    Err(MonitoringError::NoViews { table: table.to_owned(), advice: advice(table, schema) })
+    Err(MonitoringError::NoViews { table: table.to_owned(), advice: advice(table, schema, &Sample::default()) })
 }
 
 /// Returns the statement of a template, and the one that checks whether the data is of use for it. If `sites` is not

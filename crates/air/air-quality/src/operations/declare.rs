@@ -5,6 +5,8 @@ use overlay_columnar::line_protocol::{FIELD_SUFFIX, TAG_SUFFIX};
 use overlay_core::declaration::{Checks, Declaration, DeclaredValue, SitesTable, Term};
 use overlay_core::table::ColumnDef;
 use overlay_core::{TableSchema, value_expression};
+use overlay_devices::declare::with_compass_points;
+use overlay_devices::vocabulary::{self, Quantity, Role};
 use overlay_host::shell::Shell;
 use overlay_import::ImportSpec;
 use overlay_sql::syntax::guards::guard_expression;
@@ -13,22 +15,16 @@ pub use super::declare_error::DeclareError;
 use super::declared_checks;
 pub use super::declared_checks::{CheckOptions, twin_notes, unpaired_channels};
 pub use super::declared_units::Measure;
-use super::declared_units::{PLACEHOLDER, constant, default_unit, is_pollutant, meaning_of, validate_unit};
+use super::declared_units::{PLACEHOLDER, constant, default_unit, is_pollutant, validate_unit};
 use super::site::parse_position;
+pub use super::site_column::Sample;
+use super::site_column::{Sites, names_of};
 use crate::model::declared_value::check_expression;
 pub use crate::model::declared_value::{value_expr, value_sql};
-use crate::model::layout::{default_time_zone, has_views, is_key};
+use crate::model::layout::{default_time_zone, has_views};
 
-/// The usual names of columns, without case and punctuation, from the best to the worst.
-const SITE_NAMES: &str = "siteid site stationid station sensorid sensor sensorindex deviceid device locationid location \
-    monitorid monitor nodeid node serial serialno serialnumber id sitename stationname name";
-const SITE_NAME_NAMES: &str = "sitename stationname sensorname locationname name";
+/// The usual name of the column of statuses, without case and punctuation.
 const SITE_STATUS_NAMES: &str = "sitestatus";
-const LATITUDE_NAMES: &str = "latitude lat";
-const LONGITUDE_NAMES: &str = "longitude lon lng long";
-const PARAMETER_NAMES: &str = "parameter parametername pollutant species variable param parametercode";
-const VALUE_NAMES: &str = "value concentration measurement samplemeasurement reading parametervalue";
-const UNIT_NAMES: &str = "unit units unitsofmeasure unitcode";
 
 /// The options of `overlay table declare`. Unless stated otherwise, they name columns, ignoring case.
 #[derive(Debug, Default)]
@@ -97,14 +93,16 @@ impl Options {
         if self.is_end_stamped && self.duration_s.is_none() {
             return Err(DeclareError::MissingDuration);
         }
+        let site_columns = sites.map(names_of).unwrap_or_default();
+        let position = vocabulary::position(&site_columns);
         let mut declaration = Declaration {
             values: self.values.iter().map(|value| self.value(value, schema)).collect::<Result<_, _>>()?,
             sites: sites.map(|sites| self.sites_of(sites)).transpose()?,
             site: self.site.map_or(Term::Constant(name.to_owned()), Term::Column),
             monitor: self.monitor,
-            site_name: self.site_name.or_else(|| find(sites?, SITE_NAME_NAMES)),
-            latitude: self.latitude.or_else(|| find(sites?, LATITUDE_NAMES)),
-            longitude: self.longitude.or_else(|| find(sites?, LONGITUDE_NAMES)),
+            site_name: self.site_name.or_else(|| find_role(sites?, Role::SiteName)),
+            latitude: self.latitude.or_else(|| Some(position?[0].to_owned())),
+            longitude: self.longitude.or_else(|| Some(position?[1].to_owned())),
             time_zone: self.time_zone.or_else(|| imported_time_zone(schema)),
             duration_s: self.duration_s,
             is_end_stamped: self.is_end_stamped,
@@ -113,11 +111,6 @@ impl Options {
             site_status: self.site_status.or_else(|| find(sites?, "sitestatus status")),
             removed: Default::default(),
         };
-        if declaration.site.column().is_none()
-            && let Some(site) = find(schema, SITE_NAMES).filter(|site| is_key(schema, site))
-        {
-            return Err(DeclareError::MissingSite(Shell::current().quote(&site)));
-        }
         if sites.is_some() && declaration.latitude.is_none() && declaration.site_name.is_none() {
             return Err(DeclareError::MissingCoordinates);
         }
@@ -155,7 +148,7 @@ impl Options {
         let (name, expression) = name_and_expression(column, schema)?;
         let (parameter, unit) = meaning.split_once(':').unwrap_or((meaning, ""));
         // The text of an expression such as `pm10 - pm25` does not state its parameter.
-        let named = if expression.is_none() || is_word(&name) { meaning_of(&name) } else { None };
+        let named = if expression.is_none() || is_word(&name) { meaning_of(&name, schema) } else { None };
         let (named_parameter, named_unit) = named.unzip();
         let parameter = match (parameter.trim(), &self.parameter) {
             ("", Some(column)) => Term::Column(column.clone()),
@@ -178,16 +171,32 @@ impl Options {
             },
             (unit, ..) => Some(Term::Constant(validate_unit(column, stated, unit)?)),
         };
-        Ok(DeclaredValue { column: name, parameter, unit, expression, checks: Checks::default() })
+        let value = DeclaredValue { column: name, parameter, unit, expression, checks: Checks::default() };
+        Ok(with_compass_points(value, schema))
     }
 
     fn sites_of(&self, schema: &TableSchema) -> Result<SitesTable, DeclareError> {
         let table = self.sites_table().unwrap_or_default().to_owned();
         let stated = self.sites.as_deref().and_then(|sites| Some(sites.split_once('.')?.1.to_owned()));
-        let site = stated.or_else(|| find(schema, &fold(self.site.as_ref()?))).or_else(|| find(schema, SITE_NAMES));
+        let site =
+            stated.or_else(|| find(schema, &fold(self.site.as_ref()?))).or_else(|| find_role(schema, Role::Site));
         let site = site.ok_or_else(|| DeclareError::MissingSiteIds(table.clone()))?;
         Ok(SitesTable { table, site })
     }
+}
+
+/// Returns the parameter, and possibly the unit or [`PLACEHOLDER`], that `name` has beside the columns of a table.
+fn meaning_of(name: &str, schema: &TableSchema) -> Option<(String, Option<&'static str>)> {
+    let names = [names_of(schema), vec![name]].concat();
+    match vocabulary::quantities(&names).iter().find(|quantity| quantity.name == name) {
+        Some(quantity) => Some((quantity.parameter.to_owned(), unit_of(quantity))),
+        // The operator has said that it is a measurement, so even `no` is one.
+        None => is_known_parameter(name).then(|| (parameter_name(name), None)),
+    }
+}
+
+fn unit_of(quantity: &Quantity<'_>) -> Option<&'static str> {
+    quantity.unit.or(quantity.needs_unit.then_some(PLACEHOLDER))
 }
 
 /// Interprets `COLUMN` or `EXPRESSION [AS NAME]`. By default, an expression is named by its text without quotes.
@@ -228,7 +237,11 @@ fn value_argument(value: &DeclaredValue) -> String {
 
 /// Like [`value_argument`], but for a suggested value, whose name implies all that is known about it.
 fn suggested_argument(value: &DeclaredValue) -> String {
-    if lacks_unit(value) || value.column.contains('=') { value_argument(value) } else { value.column.clone() }
+    // The reader should see that `pm10` is taken for PM1.
+    let alone = vocabulary::quantities(&[&value.column]).pop();
+    let is_obvious = alone.is_some_and(|alone| alone.parameter == constant(Some(&value.parameter)));
+    let is_implied = (is_obvious || value.parameter.column().is_some()) && !lacks_unit(value);
+    if is_implied && !value.column.contains('=') { value.column.clone() } else { value_argument(value) }
 }
 
 /// Returns the arguments of `overlay` that make this declaration, quoted for a shell.
@@ -260,9 +273,9 @@ fn command_with(table: &str, declaration: &Declaration, argument_of: fn(&Declare
     format!("table declare {table}{}{checked}", options.collect::<String>())
 }
 
-/// Returns the [`command`] that the names of a table's columns suggest, unless it has views or seems to hold other data.
-pub fn suggest(table: &str, schema: &TableSchema) -> Option<Suggestion> {
-    let declaration = suggested_declaration(table, schema)?;
+/// Returns the [`command`] that a table's columns and rows suggest, unless it has views or seems to hold other data.
+pub fn suggest(table: &str, schema: &TableSchema, sample: &Sample) -> Option<Suggestion> {
+    let declaration = suggested_declaration(table, schema, sample)?;
     let mut instruction = "";
     if has_placeholder(&declaration) {
         instruction = " (replace each UNIT with the column's unit, such as PPB, PPM, UG/M3 or MM/H)";
@@ -282,16 +295,32 @@ pub struct Suggestion {
 /// Returns the declaration that the command of [`suggest`] makes.
 ///
 /// # Errors
-/// Fails if there is no suggestion, or if it lacks a unit.
-pub fn accept_suggestion(table: &str, schema: &TableSchema) -> Result<Declaration, DeclareError> {
-    let Some(declaration) = suggested_declaration(table, schema) else {
-        return Err(DeclareError::NoSuggestion { table: table.to_owned(), advice: advice(table, schema) });
+/// Fails if there is no suggestion, if it lacks a unit, or as [`check_site`] does.
+pub fn accept_suggestion(table: &str, schema: &TableSchema, sample: &Sample) -> Result<Declaration, DeclareError> {
+    let Some(declaration) = suggested_declaration(table, schema, sample) else {
+        return Err(DeclareError::NoSuggestion { table: table.to_owned(), advice: advice(table, schema, sample) });
     };
+    check_site(&declaration, schema, sample)?;
     if has_placeholder(&declaration) {
         let command = command(table, &declaration);
         return Err(DeclareError::IncompleteSuggestion { command });
     }
     Ok(Declaration { time_zone: imported_time_zone(schema), ..declaration })
+}
+
+/// Checks that a declaration without a column of sites does not merge several.
+///
+/// # Errors
+/// Fails if the rows seem to be of several sites.
+pub fn check_site(declaration: &Declaration, schema: &TableSchema, sample: &Sample) -> Result<(), DeclareError> {
+    if declaration.site.column().is_some() {
+        return Ok(());
+    }
+    match sample.sites(declaration, schema) {
+        Sites::One(_) => Ok(()),
+        Sites::Several(column) => Err(DeclareError::MissingSite(Shell::current().quote(&column))),
+        Sites::Unidentified => Err(DeclareError::UnidentifiedSites),
+    }
 }
 
 fn has_placeholder(declaration: &Declaration) -> bool {
@@ -306,55 +335,45 @@ fn imported_time_zone(schema: &TableSchema) -> Option<String> {
     ImportSpec::from_toml(schema.reader_options.get("")?).ok()?.time_zone
 }
 
-fn suggested_declaration(table: &str, schema: &TableSchema) -> Option<Declaration> {
+fn suggested_declaration(table: &str, schema: &TableSchema, sample: &Sample) -> Option<Declaration> {
     if has_views(schema) {
         return None;
     }
+    let names = names_of(schema);
     let mut candidates = Vec::new();
     let mut has_pollutant = false;
-    for ColumnDef { name, .. } in schema.columns.iter().filter(|column| column.data_type.is_numeric()) {
-        let Some((parameter, unit)) = meaning_of(name) else { continue };
-        let unit = unit.or(default_unit(&parameter)).map(|unit| Term::Constant(unit.to_owned()));
-        has_pollutant |= is_pollutant(&parameter);
-        let parameter = Term::Constant(parameter);
-        candidates.push(DeclaredValue {
-            column: name.clone(),
-            parameter,
-            unit,
+    for quantity in vocabulary::quantities(&names) {
+        let unit = unit_of(&quantity).or(default_unit(quantity.parameter));
+        let value = DeclaredValue {
+            column: quantity.name.to_owned(),
+            parameter: Term::Constant(quantity.parameter.to_owned()),
+            unit: unit.map(|unit| Term::Constant(unit.to_owned())),
             expression: None,
             checks: Checks::default(),
-        });
-    }
-    // Beside NO2, these are concentrations. Alone, `no` may number the rows, and `nox` be the index of a sensor.
-    if candidates.iter().any(|value| constant(Some(&value.parameter)) == "NO2" && lacks_unit(value)) {
-        for value in &mut candidates {
-            if value.unit.is_none() && ["NO", "NOX"].contains(&constant(Some(&value.parameter))) {
-                value.unit = Some(Term::Constant(PLACEHOLDER.to_owned()));
-            }
+        };
+        let value = with_compass_points(value, schema);
+        let is_numeric =
+            schema.columns.iter().any(|column| column.name == value.column && column.data_type.is_numeric());
+        if is_numeric || value.expression.is_some() {
+            has_pollutant |= is_pollutant(quantity.parameter);
+            candidates.push(value);
         }
     }
     // In a copy of AirNow observations, `concentration` is the NowCast, and the names of sites are not unique.
     let is_airnow = !has_pollutant && ["fullaqsid", "rawconcentration"].iter().all(|name| find(schema, name).is_some());
-    let (site_names, value_names) =
-        if is_airnow { ("fullaqsid", "rawconcentration") } else { (SITE_NAMES, VALUE_NAMES) };
     let mut values = declared_checks::main_values(&candidates);
+    values.sort_by_key(|value| names.iter().position(|name| *name == value.column));
     if !has_pollutant {
-        let unit = Some(find(schema, UNIT_NAMES).map_or(Term::Constant(PLACEHOLDER.to_owned()), Term::Column));
-        let parameter = Term::Column(find(schema, PARAMETER_NAMES)?);
-        values = vec![DeclaredValue {
-            column: find(schema, value_names)?,
-            parameter,
-            unit,
-            expression: None,
-            checks: Checks::default(),
-        }];
+        let unit = Some(find_role(schema, Role::Unit).map_or(Term::Constant(PLACEHOLDER.to_owned()), Term::Column));
+        let parameter = Term::Column(find_role(schema, Role::Parameter)?);
+        let column = if is_airnow { find(schema, "rawconcentration") } else { find_role(schema, Role::Value) }?;
+        values = vec![DeclaredValue { column, parameter, unit, expression: None, checks: Checks::default() }];
     }
-    let first_key = schema.series_key.iter().map(|key| &schema.columns[*key].name).find(|_| has_pollutant);
-    let site = find(schema, site_names).or(first_key.filter(|_| schema.has_unique_key).cloned());
-    let (latitude, longitude) = find(schema, LATITUDE_NAMES).zip(find(schema, LONGITUDE_NAMES)).unzip();
-    let declaration = Declaration {
-        site_name: find(schema, SITE_NAME_NAMES).filter(|name| Some(name) != site.as_ref()),
-        site: site.map_or(Term::Constant(table.to_owned()), Term::Column),
+    let position = vocabulary::position(&names);
+    let (latitude, longitude) = position.map(|[north, east]| (north.to_owned(), east.to_owned())).unzip();
+    let mut declaration = Declaration {
+        site_name: None,
+        site: Term::Constant(table.to_owned()),
         monitor: None,
         values,
         sites: None,
@@ -368,12 +387,22 @@ fn suggested_declaration(table: &str, schema: &TableSchema) -> Option<Declaratio
         site_status: find(schema, SITE_STATUS_NAMES),
         removed: Default::default(),
     };
+    let site = match sample.sites(&declaration, schema) {
+        _ if is_airnow => find(schema, "fullaqsid"),
+        Sites::One(column) => column,
+        Sites::Several(column) => Some(column),
+        Sites::Unidentified => None,
+    };
+    declaration.site_name = find_role(schema, Role::SiteName).filter(|name| Some(name) != site.as_ref());
+    if let Some(site) = site {
+        declaration.site = Term::Column(site);
+    }
     declaration.check(schema).is_ok().then_some(declaration)
 }
 
 /// Returns what to do about a table that has no declaration.
-pub fn advice(table: &str, schema: &TableSchema) -> String {
-    match suggest(table, schema) {
+pub fn advice(table: &str, schema: &TableSchema, sample: &Sample) -> String {
+    match suggest(table, schema, sample) {
         Some(Suggestion { command, instruction }) => format!("its columns suggest{instruction}: overlay {command}"),
         None if has_views(schema) => "it has the air-quality views without one".to_owned(),
         None => format!("make one as in: overlay table declare {table} --site COLUMN --value COLUMN=PM2.5:UG/M3"),
@@ -426,6 +455,10 @@ pub fn unread_columns(name: &str, schema: &TableSchema) -> Vec<String> {
 
 fn name_in_line(column: &str) -> &str {
     column.strip_suffix(TAG_SUFFIX).or(column.strip_suffix(FIELD_SUFFIX)).unwrap_or(column)
+}
+
+fn find_role(schema: &TableSchema, role: Role) -> Option<String> {
+    role.find(&names_of(schema)).map(str::to_owned)
 }
 
 /// Returns the column that has the first of `names`.

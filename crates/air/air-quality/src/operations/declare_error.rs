@@ -15,8 +15,16 @@ pub enum DeclareError {
          `overlay site {table} SITE --position {position}`"
     )]
     SharedPosition { table: String, position: String },
-    #[error("the table seems to have several sites; name their column, as in --site {0}")]
+    #[error(
+        "the table seems to have several sites; name their column, as in --site {0}, or use --monitor {0} if they are \
+         the instruments of one site"
+    )]
     MissingSite(String),
+    #[error(
+        "the table has readings of the same time at different positions, but no column of site IDs was found; name it \
+         with --site, or add one of strings or integers"
+    )]
+    UnidentifiedSites,
     #[error("name the column of site IDs in {0}, as in --sites {0}.COLUMN")]
     MissingSiteIds(String),
     #[error("name the coordinates in the table of sites with --latitude and --longitude")]

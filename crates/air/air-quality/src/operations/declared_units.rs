@@ -1,7 +1,7 @@
-//! Infers parameters and units from the names of columns, validates stated units, and explains how values are averaged.
+//! Supplies default units, validates stated ones, and explains how values are averaged.
 
 use overlay_air_rules::kind::Kind;
-use overlay_air_rules::names::{fold, is_known_parameter, parameter_name, unit_name};
+use overlay_air_rules::names::{is_known_parameter, unit_name};
 use overlay_air_rules::units::{unit_for, units_of};
 use overlay_core::aqi::Parameter;
 use overlay_core::declaration::{DeclaredValue, Term};
@@ -11,58 +11,6 @@ use super::declare_error::DeclareError;
 
 /// Stands for a unit that is needed, but that the name of a column does not state.
 pub const PLACEHOLDER: &str = "UNIT";
-
-/// The words for rain in the name of a column, and those that make it a running total or a rate. A word precedes its
-/// own prefixes.
-const RAIN_WORDS: &str = "precipitation precip rainfall rain";
-const TOTAL_WORDS: &str = "total daily today weekly monthly yearly event cumulative accumulated accum counter";
-const RATE_WORDS: &str = "rate intensity";
-
-/// Returns the parameter, and possibly the unit or [`PLACEHOLDER`], that a name such as `pm2_5` or `O3 (ppb)` states.
-pub fn meaning_of(column: &str) -> Option<(String, Option<&'static str>)> {
-    if let Some((parameter, unit)) = meaning_of_rain(column) {
-        return Some((parameter.to_owned(), unit));
-    }
-    let ends = column.match_indices(|c: char| !c.is_alphanumeric()).map(|(end, _)| end).chain([column.len()]);
-    // `pm1_0` is not PM10.
-    let is_fraction = |start: &str| ["_0", ".0"].iter().any(|zero| start.contains(zero));
-    let (parameter, rest) =
-        ends.map(|end| column.split_at(end)).rfind(|(start, _)| is_known_parameter(start) && !is_fraction(start))?;
-    if ["aqi", "index", "flag", "count", "status", "id"].iter().any(|word| fold(rest).contains(word)) {
-        return None;
-    }
-    let parameter = parameter_name(parameter);
-    let suffix = rest.trim_matches(['_', ' ', '(', ')', '[', ']']);
-    // The number in `no2_1` is not the code of a unit.
-    let unit = if suffix.parse::<u32>().is_ok() { None } else { unit_for(&parameter, suffix) };
-    Some((parameter, unit))
-}
-
-/// Interprets a name such as `rain_mm`, `dailyrainin` or `rain_rate`.
-fn meaning_of_rain(column: &str) -> Option<(&'static str, Option<&'static str>)> {
-    let rest = without_word(&fold(column), RAIN_WORDS)?;
-    if let Some(suffix) = without_word(&rest, RATE_WORDS) {
-        // Only its unit tells a rate from an amount.
-        let unit = match unit_for("PRECIP", &suffix) {
-            Some("MM" | "MM/H") => "MM/H",
-            Some("IN" | "IN/H") => "IN/H",
-            _ if suffix.is_empty() => PLACEHOLDER,
-            _ => return None,
-        };
-        return Some(("PRECIP", Some(unit)));
-    }
-    let (parameter, suffix) = match without_word(&rest, TOTAL_WORDS) {
-        Some(suffix) => ("PRECIP_TOTAL", suffix),
-        None => ("PRECIP", rest),
-    };
-    let unit = unit_for(parameter, &suffix);
-    (suffix.is_empty() || unit.is_some()).then_some((parameter, unit))
-}
-
-fn without_word(name: &str, words: &str) -> Option<String> {
-    let word = words.split(' ').find(|word| name.contains(word))?;
-    Some(name.replacen(word, "", 1))
-}
 
 /// Returns whether a parameter has a US AQI.
 pub fn is_pollutant(parameter: &str) -> bool {
@@ -183,26 +131,6 @@ impl Measure {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_name_states_only_a_unit_that_its_parameter_can_have() {
-        for (column, parameter, unit) in [
-            ("O3 (ppb)", "OZONE", Some("PPB")),
-            ("no2_1", "NO2", None),
-            ("temp_in", "TEMP", None),
-            ("noise_dba", "NOISE", Some("DBA")),
-            ("Rainfall (mm)", "PRECIP", Some("MM")),
-            ("rain_total", "PRECIP_TOTAL", None),
-            ("dailyrainin", "PRECIP_TOTAL", Some("IN")),
-            ("rainratein", "PRECIP", Some("IN/H")),
-            ("rain_rate", "PRECIP", Some(PLACEHOLDER)),
-        ] {
-            assert_eq!(meaning_of(column), Some((parameter.to_owned(), unit)), "{column}");
-        }
-        for column in ["terrain", "strain_rate", "rain_24h", "pm25_aqi"] {
-            assert_eq!(meaning_of(column), None, "{column}");
-        }
-    }
 
     #[test]
     fn only_an_own_parameter_may_have_an_unknown_unit() {

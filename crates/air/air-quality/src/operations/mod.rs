@@ -14,4 +14,5 @@ pub mod parameters;
 pub mod remedy;
 pub mod report;
 pub mod site;
+mod site_column;
 pub mod tables;

@@ -25,6 +25,7 @@ use overlay_client::tables::UploadCount;
 use overlay_cluster::tables::{History, IdempotencyKey, TableVersion};
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
+use overlay_core::api::request::{QueryKind, QuerySpec};
 use overlay_core::api::sql_state::SqlState;
 use overlay_core::plural::{agree, plural};
 use overlay_core::row_counts::RowCounts;
@@ -180,11 +181,19 @@ impl ImportService for Importer {
         token: Option<Credential>,
     ) -> BoxFuture<'a, Result<String, Failure>> {
         Box::pin(async move {
-            let suggested = match self.writer.current_catalog().current_version(table) {
-                Some(version) => declare::accept_suggestion(table, &version.schema).map_err(|error| error.to_string()),
-                None => Err(format!("table \"{table:.64}\" does not exist")),
-            };
-            let declaration = suggested.map_err(|message| Failure::new(Reason::InvalidTableRequest, message))?;
+            let invalid = |message: String| Failure::new(Reason::InvalidTableRequest, message);
+            let catalog = self.writer.current_catalog();
+            let version = catalog.current_version(table);
+            let version = version.ok_or_else(|| invalid(format!("table \"{table:.64}\" does not exist")))?;
+            let mut sample = declare::Sample::default();
+            if let Some(sql) = declare::Sample::statement(table, &version.schema, version.rows()) {
+                let mut reader = self.client(token.clone()).open(QuerySpec::new(QueryKind::Sql(sql))).await?;
+                while let Some(batch) = reader.next().await {
+                    sample.add(&batch?);
+                }
+            }
+            let suggested = declare::accept_suggestion(table, &version.schema, &sample);
+            let declaration = suggested.map_err(|error| invalid(error.to_string()))?;
             let command = format!("overlay {}", declare::command(table, &declaration));
             if !is_dry_run {
                 let change = self.writer.new_change_id()?;
