@@ -220,6 +220,16 @@ class Devices(unittest.TestCase):
         rows = self.rows("SELECT latitude, site_status, pm10 FROM shared ORDER BY sensor")
         self.assertEqual([list(row.values()) for row in rows], [["1.5", "outdoor", "3.0"], ["2.5", "indoor", "4.0"]])
 
+    def test_pm10_is_pm1_only_for_the_device_that_sends_pm100(self):
+        for site, fields in ("plain", 'pm10=40,pm2_5=20,wind_dir="SW"'), ("kit", "pm10=30,pm25=50,pm100=90"):
+            self.assertEqual(self.post("/write?p=" + self.add("line-protocol", site, "--table", "drivers"), f"drivers {fields}")[0], 204)
+        launcher.wait_until(lambda: "pm100" in self.cluster.call("table", "declare", "drivers").stdout)
+        rows = self.rows("SELECT site_id, parameter, raw FROM drivers_checked WHERE raw IS NOT NULL ORDER BY 1, 3")
+        expected = [("kit", "PM1", 30), ("kit", "PM2.5", 50), ("kit", "PM10", 90), ("plain", "PM2.5", 20), ("plain", "PM10", 40), ("plain", "WD", 225)]
+        self.assertEqual([(row["site_id"], row["parameter"], round(float(row["raw"]), 6)) for row in rows], expected)
+        found = self.cluster.run("query", "PM10", "0", "50", "--table", "drivers", "--columns", "sensor")
+        self.assertEqual(found.split(), ["sensor", "plain"])
+
     def test_merging_an_application_is_warned_about(self):
         self.cluster.run("device", "add", "chirpstack", "single", "--table", "merged", message="become the one site single")
 

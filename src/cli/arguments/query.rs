@@ -21,7 +21,7 @@ pub struct RangeArgs {
     /// Maximum concentration, inclusive
     #[arg(allow_negative_numbers = true, value_parser = parse_bound)]
     pub max: Option<f64>,
-    /// Table to read [default: the first configured table, or the only imported one]
+    /// Table to read [default: the first configured table, or the only one of air quality]
     #[arg(long, visible_alias = "dataset", value_name = "NAME")]
     pub table: Option<String>,
     /// Read this retained version of an imported table
@@ -81,10 +81,10 @@ pub struct GetArgs {
     /// Fetch the rows of all sites whose id has this prefix
     #[arg(long, value_name = "TEXT")]
     pub prefix: Option<String>,
-    /// Column that contains the site id
-    #[arg(long, value_name = "COLUMN", default_value = "full_aqs_id", value_parser = ["full_aqs_id", "aqs_id", "site_id"])]
-    pub by: String,
-    /// Table to read [default: the first configured table, or the only imported one]
+    /// Column that contains the site id [default: the declared one, site_id or full_aqs_id]
+    #[arg(long, value_name = "COLUMN", value_parser = ["full_aqs_id", "aqs_id", "site_id"])]
+    pub by: Option<String>,
+    /// Table to read [default: the first configured table, or the only one of air quality]
     #[arg(long, visible_alias = "dataset", value_name = "NAME")]
     pub table: Option<String>,
     #[command(flatten)]

@@ -242,7 +242,7 @@ impl SingleNodeFixture {
             meter: Arc::default(),
         });
         let selection = RowSelection { time_zone: self.time_zone, ..RowSelection::default() };
-        let plan = self.planner.plan(&context, &Query::Sql(sql), selection).await;
+        let plan = self.planner.plan(&context, &Query::Sql(sql.into()), selection).await;
         Ok((context, plan.map_err(|error| error.to_string())?))
     }
 

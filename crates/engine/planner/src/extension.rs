@@ -3,7 +3,10 @@
 use std::collections::BTreeMap;
 
 use overlay_core::TableSchema;
+use overlay_core::api::request::RangeFilter;
 use overlay_core::api::sql_state::SqlError;
+use overlay_core::pinned_table::PinnedTable;
+use overlay_core::time_zone::TimeZone;
 use overlay_sql::extension::SqlExtension;
 
 use crate::tables::query_tables::{QueryTable, QueryTables};
@@ -14,7 +17,12 @@ use crate::tables::series_view::SeriesView;
 pub struct Extension {
     pub sql: SqlExtension,
     pub views: &'static [View],
+    /// Translates a range query of a table that has a declaration.
+    pub range_statement: Option<RangeStatement>,
 }
+
+/// Returns the SQL of a range query, whose dates are in the time zone, or a message about a filter that does not fit.
+pub type RangeStatement = fn(&RangeFilter, &PinnedTable, TimeZone) -> Result<String, SqlError>;
 
 impl Extension {
     /// Returns whether `name` is `table` or one of its built-in views.

@@ -9,7 +9,7 @@
 //! - [`tables`] presents a query's tables to DataFusion.
 //! - An [`extension`] adds the functions and views of a subject area.
 //! - [`views`] plans stored and built-in views.
-//! - `range_query` translates the filters of a range query into a query on a table.
+//! - [`range_query`] translates the filters of a range query into a query on a table.
 //! - [`pushdown`] moves work to the scanning nodes.
 //! - [`string_views`] decodes dictionaries for windows and aggregates on the Leader.
 //! - An [`exchange_strategy`] chooses the physical rules of a plan.
@@ -40,7 +40,7 @@ mod outline;
 pub mod plan_cache;
 pub mod pushdown;
 pub mod query_plan;
-mod range_query;
+pub mod range_query;
 pub mod row_select;
 pub mod session;
 mod statement_time;

@@ -1,5 +1,6 @@
 //! Translates a range query (parameter, concentration, dates, bounding box and other filters) into a table, a condition
-//! and a list of columns. It works on any table that has the columns of the filters in use.
+//! and a list of columns. It works on any table that has the columns of the filters in use. The extension translates the
+//! filters of a table that has a declaration.
 
 use datafusion::common::Result;
 use datafusion::functions::string::expr_fn::{btrim, contains, lower};
@@ -11,7 +12,7 @@ use overlay_core::api::sql_state::{SqlError, SqlState};
 use overlay_core::pinned_table::PinnedTable;
 use overlay_core::time_zone::TimeZone;
 use overlay_core::view::not_a_table_message;
-use overlay_core::{Date, readings};
+use overlay_core::{Date, TableSchema, readings};
 use overlay_functions::datetime::calendar::SECOND;
 use overlay_functions::datetime::call;
 use overlay_functions::datetime::time_zone_rules::TimeZoneRules;
@@ -23,26 +24,24 @@ use crate::extension::Extension;
 use crate::tables::table_query::TableQuery;
 use crate::views::stored::with_built_in;
 
+/// A range query that fits its table.
+pub(crate) enum Resolved {
+    Table(Box<TableQuery>),
+    Sql(String),
+}
+
 /// Resolves a range query against the tables. Dates and the hour are in `time_zone`.
 ///
 /// # Errors
 /// [`PlanError::Invalid`] if the table or a column does not exist, or a column is listed twice.
-pub fn table_query(
+pub(crate) fn resolve(
     filter: &RangeFilter,
     tables: &[PinnedTable],
     time_zone: TimeZone,
     extension: &Extension,
-) -> Result<TableQuery, PlanError> {
+) -> Result<Resolved, PlanError> {
     let (table_id, table) = resolve_table(filter, tables, extension)?;
     let schema = table.schema.arrow();
-    let condition = filter_expr(filter, table, time_zone)?;
-    let used_columns = condition.iter().flat_map(Expr::column_refs).map(|column| &column.name);
-    if let Some(column) = used_columns.filter(|column| schema.index_of(column).is_err()).min() {
-        let name = &table.name;
-        let message =
-            format!("this filter needs a column {column:?}, which table {name:?} does not have; use SQL instead");
-        return Err(PlanError::Invalid(SqlError::new(SqlState::UndefinedColumn, message)));
-    }
     let mut columns = Vec::new();
     for name in &filter.columns {
         let column = schema.index_of(name).map_err(|_| {
@@ -59,13 +58,43 @@ pub fn table_query(
     if columns.is_empty() {
         columns.extend(0..schema.fields().len());
     }
-    Ok(TableQuery { table_id, condition, columns })
+    if let Some(statement) = extension.range_statement
+        && table.schema.declaration.is_some()
+    {
+        return statement(filter, table, time_zone).map(Resolved::Sql).map_err(PlanError::Invalid);
+    }
+    let condition = filter_expr(filter, table, time_zone)?;
+    let used_columns = condition.iter().flat_map(Expr::column_refs).map(|column| &column.name);
+    if let Some(column) = used_columns.filter(|column| schema.index_of(column).is_err()).min() {
+        return Err(PlanError::Invalid(missing_column(column, &table.name)));
+    }
+    Ok(Resolved::Table(Box::new(TableQuery { table_id, condition, columns })))
+}
+
+/// Returns the error for a filter whose column a table lacks.
+pub fn missing_column(column: &str, table: &str) -> SqlError {
+    let message =
+        format!("this filter needs a column {column:?}, which table {table:?} does not have; use SQL instead");
+    SqlError::new(SqlState::UndefinedColumn, message)
+}
+
+/// Chooses the default among tables of which none is configured: the only one, or else `observations`, or else the only
+/// one that has built-in views.
+pub fn default_among<'a>(tables: &[(&'a str, &TableSchema)], extension: &Extension) -> Option<&'a str> {
+    let names = Vec::from_iter(tables.iter().map(|(name, _)| *name));
+    let default = default_table(&names);
+    if names.contains(&default) {
+        return Some(default);
+    }
+    let has_views = |schema: &TableSchema| extension.views.iter().any(|view| (view.applies_to)(schema));
+    let mut candidates = tables.iter().filter(|(name, schema)| !name.contains('@') && has_views(schema));
+    let (first, _) = candidates.next()?;
+    candidates.next().is_none().then_some(*first)
 }
 
 /// Returns the table that a range query reads.
 ///
-/// If the query names no table, this is the first configured table. If none is configured, it is the only table
-/// added at run time or, if there are several, the one named `observations`.
+/// If the query names no table, this is the first configured table, or else the [`default_among`] the others.
 fn resolve_table<'a>(
     filter: &RangeFilter,
     tables: &'a [PinnedTable],
@@ -88,7 +117,8 @@ fn resolve_table<'a>(
         }),
         None => {
             let configured = visible_tables().find(|(_, table)| table.is_default);
-            configured.or_else(|| find(default_table(&table_names()))).ok_or_else(|| {
+            let schemas = || Vec::from_iter(visible_tables().map(|(_, table)| (&*table.name, &table.schema)));
+            configured.or_else(|| find(default_among(&schemas(), extension)?)).ok_or_else(|| {
                 let table_names = table_names();
                 let message = format!(
                     "no default table; choose one of {} with --table (HTTP: table=NAME)",

@@ -3,6 +3,7 @@
 //! Each query has its own session. All sessions of a process share one runtime environment, which has a memory pool and
 //! an empty object-store registry, so that no file can be read. Only [`Planner::plan_spilling`] uses the disk.
 
+use std::borrow::Cow;
 use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, OnceLock};
 
@@ -57,7 +58,7 @@ use crate::plan_cache::{
 use crate::pushdown::aggregates::has_partial_state;
 use crate::pushdown::{early_grouping, join_order};
 use crate::query_plan::{EarlyStopCauses, QueryPlan, plan_context, register_leaves, unwrap_lone_leaf};
-use crate::range_query::table_query;
+use crate::range_query::{self, Resolved};
 use crate::statement_time;
 use crate::string_views::{with_dictionaries, with_views};
 use crate::tables::query_tables::{QueryTables, has_lookup_tables};
@@ -89,7 +90,7 @@ const SHARED_BUILD_BYTES_MAX: usize = 16 << 20;
 /// A query to plan.
 #[derive(Debug, Clone)]
 pub enum Query<'a> {
-    Sql(&'a str),
+    Sql(Cow<'a, str>),
     Table(Box<TableQuery>),
 }
 
@@ -186,10 +187,11 @@ impl Planner {
         time_zone: TimeZone,
     ) -> Result<Query<'a>, PlanError> {
         Ok(match kind {
-            QueryKind::Sql(sql) => Query::Sql(sql),
-            QueryKind::Range(filter) => {
-                Query::Table(Box::new(table_query(filter, tables, time_zone, &self.extension)?))
-            }
+            QueryKind::Sql(sql) => Query::Sql(sql.into()),
+            QueryKind::Range(filter) => match range_query::resolve(filter, tables, time_zone, &self.extension)? {
+                Resolved::Table(query) => Query::Table(query),
+                Resolved::Sql(sql) => Query::Sql(sql.into()),
+            },
         })
     }
 

@@ -19,7 +19,7 @@ use super::lookups::local_function;
 
 /// Plans expressions. They are evaluated outside a plan, so they use neither its memory pool nor its threads.
 static PLANNER: LazyLock<Result<Planner, String>> = LazyLock::new(|| {
-    let extension = Extension { sql: crate::functions::sql_extension(), views: &[] };
+    let extension = Extension { sql: crate::functions::sql_extension(), ..Extension::default() };
     Planner::new(0, 1, extension).map_err(|error| error.to_string())
 });
 

@@ -54,11 +54,12 @@ use crate::functions::scalar::{WALL_CLOCK_TYPE, instant_type};
 use crate::functions::{parse_standard, sql_extension};
 use crate::model::layout::{has_views, missing_views_message};
 use crate::model::network::PinnedNetwork;
+use crate::model::range_query::range_statement;
 
 /// Returns the air-quality functions and views, for [`Planner::new`](overlay_planner::session::Planner::new).
 pub fn extension() -> Extension {
     let sql = SqlExtension { explain_missing_view: Some(explain_missing_view), ..sql_extension() };
-    Extension { sql, views: &VIEWS }
+    Extension { sql, views: &VIEWS, range_statement: Some(range_statement) }
 }
 
 /// The columns of the views whose scale depends on the index.

@@ -26,6 +26,9 @@ const VIEW_TYPE: &str = "VIEW";
 /// Keys of field metadata that Flight SQL defines.
 const TYPE_NAME: &str = "ARROW:FLIGHT:SQL:TYPE_NAME";
 const REMARKS: &str = "ARROW:FLIGHT:SQL:REMARKS";
+/// Keys of the metadata of a declared table's schema.
+const DECLARATION: &str = "overlay:declaration";
+const TIME_COLUMN: &str = "overlay:time_column";
 
 /// Returns the result of a metadata command, or `None` for any other command.
 pub fn command_result(command: &Command, tables: &[(String, TableSchema)]) -> Result<Option<RecordBatch>> {
@@ -79,7 +82,12 @@ pub fn with_type_names(schema: &Schema) -> Schema {
 /// Returns the columns of a table with the type names and descriptions that `DESCRIBE` shows.
 fn table_schema(table: &TableSchema) -> Schema {
     let description = |column: usize, _: &Field| Some(table.columns[column].description.as_str());
-    with_field_metadata(&with_type_names(&with_plain_strings(table.arrow())), REMARKS, description)
+    let mut schema = with_field_metadata(&with_type_names(&with_plain_strings(table.arrow())), REMARKS, description);
+    if let Some((declaration, time)) = table.declaration.as_ref().zip(table.time_column()) {
+        schema.metadata.insert(DECLARATION.to_owned(), declaration.to_json());
+        schema.metadata.insert(TIME_COLUMN.to_owned(), table.columns[time].name.clone());
+    }
+    schema
 }
 
 fn with_field_metadata<'a>(schema: &Schema, key: &str, value: impl Fn(usize, &Field) -> Option<&'a str>) -> Schema {

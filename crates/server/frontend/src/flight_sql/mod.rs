@@ -69,6 +69,7 @@ use tonic::server::NamedService;
 use tonic::{Request, Response, Status, Streaming};
 use tower::ServiceExt;
 
+use super::http::parameters::Parameters;
 use super::result_rows::conversion_failure;
 use super::{DirectReads, Imports, Service};
 use call_options::CallOptions;
@@ -143,6 +144,16 @@ enum FlightRequest {
 
 impl FlightSql {
     fn parse_command(&self, command: &[u8], options: &CallOptions) -> Result<FlightRequest, Status> {
+        // A range query has the form of a URL's query. No protobuf message starts with that byte.
+        if let Some(filters) = command.strip_prefix(b"?") {
+            let filters = std::str::from_utf8(filters).map_err(|error| malformed(&error))?;
+            let QuerySpec { kind, limit, .. } = Parameters::parse(filters, None, &[]).map_err(to_status)?.spec;
+            return Ok(FlightRequest::Statement(Box::new(QuerySpec {
+                kind,
+                limit,
+                ..options.query_spec(String::new())
+            })));
+        }
         match read_command(command)? {
             Command::CommandStatementQuery(request) => {
                 reject_transaction(request.transaction_id.as_deref())?;

@@ -136,7 +136,7 @@ impl Read {
     async fn send_rows(&self, mut encode: Encoder, sender: &mpsc::Sender<Message>) -> Result<(), Failure> {
         let Read { runner, context, share, .. } = self;
         let me = runner.node.me();
-        let query = Query::Sql(&self.sql);
+        let query = Query::Sql(self.sql.as_str().into());
         let plan = self.compute(Box::pin(runner.planner.inner().plan(context, &query, self.selection))).await;
         let mut plan = plan.map_err(|error| plan_failure(error, me))?;
         let meter = Arc::clone(&context.meter);
