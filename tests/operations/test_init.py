@@ -12,6 +12,10 @@ import pytest
 from influx import post
 from launcher import Cluster, wait_until
 
+from . import support  # It puts the package on the path.
+
+import overlay_client
+
 pytestmark = pytest.mark.step("operations")
 
 FREE_PORTS = ["--port", "0", "--device-port", "0"]
@@ -95,3 +99,29 @@ def test_failed_attempts_can_be_repeated(service):
     (service.dir / "logs").unlink()
     service.run("init", *local, "--device-port", "0")
     assert service.state(name="device_address").startswith("127.0.0.1:")
+
+
+def test_python_connects_as_the_command_does(service, monkeypatch, tmp_path):
+    def answer(*address):
+        with overlay_client.connect(*address) as overlay:
+            return overlay.sql("SELECT 6 * 7").to_arrow()[0][0].as_py()
+
+    service.run("init", "--host", "127.0.0.1", *FREE_PORTS)
+    (service.dir / "notes").mkdir()
+    monkeypatch.chdir(service.dir / "notes")
+    assert answer() == answer(service.state()) == 42
+    monkeypatch.setenv("OVERLAY_TOKEN", "ovl_" + "0" * 64)
+    with pytest.raises(overlay_client.OverlayError, match="token"):
+        answer()
+    monkeypatch.delenv("OVERLAY_TOKEN")
+
+    monkeypatch.chdir(tmp_path)
+    state = f'/* Moved. */ "state_dir": "{service.dir.name}/.overlay", "tls": true'
+    config = (service.dir / "overlay.json").read_text().replace('"tls": true', state)
+    (tmp_path / "named.json").write_text(config.rstrip().removesuffix("}") + ",}")
+    monkeypatch.setenv("OVERLAY_CONFIG", "named.json")
+    assert answer() == 42
+    monkeypatch.delenv("OVERLAY_CONFIG")
+    monkeypatch.setenv("OVERLAY_TOKEN", (service.dir / "admin.token").read_text())
+    monkeypatch.setenv("OVERLAY_CA", str(service.dir / ".overlay/tls/ca.crt"))
+    assert answer(service.state()) == 42

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import datetime
+import json
 import math
 import os
 import pathlib
 import re
-from collections.abc import Sequence
+import urllib.parse
+from collections.abc import Callable, Sequence
 from types import TracebackType
 from typing import Any
 
@@ -16,13 +18,11 @@ import pyarrow.flight
 
 from .calls import call, open_flight
 from .direct import PART_ROWS, Filter, Part, quoted, select, to_dask
+from .discovery import LEADER, LocalCluster
 from .errors import warn_if_stale
 from .protobuf import command, content, field, first, flag
 from .result import Result, stale_reason
-from .upload import Mode, checked_key, find_key, find_state, ingest
-
-#: The Leader's address in the shipped configuration.
-LEADER = "127.0.0.1:60051"
+from .upload import Mode, checked_key, find_key, ingest
 
 #: The column that identifies a site in AirNow observations.
 KEY = "full_aqs_id"
@@ -59,8 +59,9 @@ def connect(
 ) -> Connection:
     """Connects to the Leader at `host:port`, or with TLS at `tls://host:port`.
 
-    The default is a running node of the cluster that was started in the working directory or one of its parents, as for
-    the `overlay` command. Where no cluster was started, it is the Leader of the shipped configuration, 127.0.0.1:60051.
+    The default is the cluster that the `overlay` command would use: that of `OVERLAY_CONFIG`, or of the working directory
+    or one of its parents. Its TLS setting, authority and key apply too. Where there is none, the default is the Leader of
+    the shipped configuration, 127.0.0.1:60051.
 
     With TLS, `token` is an access token, which determines the team, and `ca_file` is the cluster's `ca.crt`. The
     defaults are the variables `OVERLAY_TOKEN` and `OVERLAY_CA`. A publicly signed certificate needs no `ca_file`.
@@ -76,13 +77,12 @@ def connect(
     days begin, both in SQL and in `query(dates=...)`, and it is the time zone of the timestamps in a result.
 
     `cluster_key` is the content of the cluster's `cluster.key` file, which writes require. The default is the variable
-    `OVERLAY_KEY`. Without it, and only for a loopback address, the key is read from `.overlay` in the working directory
-    or one of its parents.
+    `OVERLAY_KEY`. Without it, and only for a loopback address, the key of the local cluster is used.
 
     The connection is opened by the first query.
     """
     return Connection(
-        address or _local_address(),
+        address,
         team=team,
         client=client,
         timeout=timeout,
@@ -95,24 +95,12 @@ def connect(
     )
 
 
-def _local_address() -> str:
-    """Returns the default address. Raises `ValueError` if the local cluster is not running."""
-    state = find_state()
-    if state is None:
-        return LEADER
-    # A node removes its address when it stops. One that was killed leaves it, so the node that started last is preferred.
-    published = sorted(state.glob("nodes/*/address"), key=lambda path: path.stat().st_mtime)
-    if not published:
-        raise ValueError(f"no node of the cluster in {state.parent} is running; run `overlay up --detach`, or pass an address")
-    return published[-1].read_text().strip()
-
-
 class Connection:
     """A connection created by `connect`. It is thread-safe."""
 
     def __init__(
         self,
-        address: str,
+        address: str | None,
         *,
         team: str | None,
         client: str | None,
@@ -124,11 +112,31 @@ class Connection:
         token: str | None = None,
         ca_file: str | os.PathLike[str] | None = None,
     ) -> None:
-        address, uses_tls = re.subn(r"^(grpc\+)?tls://", "", address.removeprefix("grpc://"))
+        try:
+            local = LocalCluster.find()
+        except (OSError, ValueError):
+            # As for the command, a configuration matters only if it must supply the address.
+            if not address:
+                raise
+            local = None
+        variables = os.environ.get("OVERLAY_TOKEN"), os.environ.get("OVERLAY_CA")
+        if not address and local:
+            address = f"{'tls' if local.uses_tls else 'grpc'}://{local.address()}"
+        address = address or LEADER
+        is_plain = address.startswith("grpc://")
+        address, has_scheme = re.subn(r"^((grpc\+)?tls|https)://", "", address.removeprefix("grpc://"))
+        uses_tls = has_scheme or (not is_plain and (any(variables) or (local and local.uses_tls)))
         if not re.fullmatch(r"(\[[^]]+]|[^:/]+):\d+", address):
             raise ValueError(f"invalid Leader address {address!r}; expected host:port")
         if uses_tls:
-            token, ca_file = token or os.environ.get("OVERLAY_TOKEN"), ca_file or os.environ.get("OVERLAY_CA")
+            token, ca_file = token or variables[0], ca_file or variables[1]
+            if local and not ca_file:
+                ca_file = local.ca_file()
+                # The cluster's own authority proves that the peer may see the key.
+                if not token and not cluster_key and (ca_file or local.has_address(address)):
+                    cluster_key = local.key()
+            if not token and not cluster_key:
+                cluster_key = os.environ.get("OVERLAY_KEY") or None
         elif token or ca_file:
             raise ValueError(f"token and ca_file require TLS; connect to tls://{address}")
         if token and not re.fullmatch(r"ovl_[0-9a-f]{64}", token.strip()):
@@ -180,8 +188,11 @@ class Connection:
         if idempotency_key is not None:
             headers.append((b"overlay-idempotency-key", idempotency_key.encode("ascii")))
 
+        return self._run(lambda: self._command(statement, values), pyarrow.flight.FlightCallOptions(headers=headers))
+
+    def _run(self, encode: Callable[[], bytes], options: pyarrow.flight.FlightCallOptions) -> Result:
         def execute() -> Result:
-            info = self._info(self._command(statement, values), pyarrow.flight.FlightCallOptions(headers=headers))
+            info = self._info(encode(), options)
             return Result(info, lambda ticket: self._flight.do_get(ticket, self._options), self._cancel)
 
         query_result = call(execute, discard=Result.cancel)
@@ -203,64 +214,47 @@ class Connection:
         """Runs a range query and returns the matching observations in no particular order.
 
         - `parameter`: a name such as "PM2.5", case-insensitive.
-        - `min`, `max`: bounds on `concentration`, or in a table of air-quality files on `value`. A null matches no bound.
+        - `min`, `max`: bounds on `concentration`, in a table of air-quality files on `value`, and in a declared table on any
+          value of the parameter. A null matches no bound.
         - `dates`: the first and last day in the session time zone, each a `date`, "YYYY-MM-DD" or "YYYYMMDD".
         - `bbox`: south, west, north and east in degrees.
         - `table`: defaults to the only table, or else to `observations`, or else to the only table of air-quality data.
 
         All bounds are inclusive.
         """
-        conditions: list[str] = []
-        values: list[Any] = []
-
-        def require(condition: str, *bound_values: Any) -> None:
-            conditions.append(condition)
-            values.extend(bound_values)
-
         if any(bound is not None and math.isnan(bound) for bound in (min, max, *(bbox or ()))):
             raise ValueError("a bound is not a number")
-        table, names = self._find_table(table)
-        measured = "value" if "value" in names and "concentration" not in names else "concentration"
-        if parameter is not None:
-            require("upper(parameter) = ?", parameter.upper())
-        if min is not None:
-            require(f"{measured} >= ?", float(min))
-        if max is not None:
-            require(f"{measured} <= ?", float(max))
+        filters = {"table": table or self._default_table()[0], "parameter": parameter, "min": min, "max": max, "limit": limit}
         if dates is not None:
-            begin, end = (_date(date) for date in dates)
-            require("utc::date >= ? AND utc::date <= ?", begin, end)
+            filters["from"], filters["to"] = (_date(date).isoformat() for date in dates)
         if bbox is not None:
-            south, west, north, east = (float(degrees) for degrees in bbox)
-            require("latitude >= ? AND latitude <= ?", south, north)
-            # If west exceeds east, the box crosses the antimeridian.
-            require(f"(longitude >= ? {'AND' if west <= east else 'OR'} longitude <= ?)", west, east)
-        projection = ", ".join(quoted(column) for column in columns) or "*"
-        where = f" WHERE {' AND '.join(conditions)}" if conditions else ""
-        limit_clause = f" LIMIT {int(limit)}" if limit is not None else ""
-        return self.sql(f"SELECT {projection} FROM {quoted(table)}{where}{limit_clause}", *values)
+            filters["bbox"] = ",".join(str(float(degrees)) for degrees in bbox)
+        if columns:
+            filters["columns"] = ",".join(columns)
+        encoded = urllib.parse.urlencode({name: value for name, value in filters.items() if value is not None})
+        return self._run(lambda: f"?{encoded}".encode(), self._options)
 
     def get_all(self) -> Result:
         """Returns all observations."""
         return self.query()
 
-    def get_by_key(self, *keys: str) -> Result:
-        """Returns the observations of up to 500 sites (`full_aqs_id` or `site_id`), ordered as the keys are and then by time."""
+    def get_by_key(self, *keys: str, table: str | None = None) -> Result:
+        """Returns the observations of up to 500 sites, ordered as the keys are and then by time."""
         if not 0 < len(keys) <= _KEYS_MAX:
             raise ValueError(f"expected 1 to {_KEYS_MAX} keys, got {len(keys)}")
-        table, key = self._site_table()
+        table, key, order = self._site_table(table)
         marks = [f"${index + 1}" for index in range(len(keys))]
         key_rows = ", ".join(f"({mark}, {index})" for index, mark in enumerate(marks))
         return self.sql(
             f"SELECT o.* FROM {quoted(table)} AS o"
-            f" JOIN (VALUES {key_rows}) AS requested (key, ordinal) ON o.{key} = requested.key"
-            f" WHERE o.{key} IN ({', '.join(marks)}) ORDER BY ordinal, utc, parameter",
+            f' JOIN (VALUES {key_rows}) AS wanted ("wanted key", "wanted place") ON {key} = "wanted key"'
+            f' WHERE {key} IN ({", ".join(marks)}) ORDER BY "wanted place", {order}',
             *keys,
         )
 
-    def get_by_prefix(self, prefix: str) -> Result:
-        """Returns the observations of all sites whose `full_aqs_id` or `site_id` starts with `prefix`."""
-        table, key = self._site_table()
+    def get_by_prefix(self, prefix: str, *, table: str | None = None) -> Result:
+        """Returns the observations of all sites whose ID starts with `prefix`."""
+        table, key, _ = self._site_table(table)
         return self.sql(f"SELECT * FROM {quoted(table)} WHERE starts_with({key}, ?)", prefix)
 
     def parts(
@@ -351,27 +345,30 @@ class Connection:
 
         return call(execute)
 
-    def _find_table(self, table: str | None) -> tuple[str, list[str]]:
-        """Returns the name of `table` or of the default table, and the names of its columns if it is listed."""
-        listing = self._listing()
-        columns = {row["table_name"]: pa.ipc.read_schema(pa.py_buffer(row["table_schema"])).names for row in listing}
-        if table:
-            return table, columns.get(table.partition("@")[0], [])
+    def _default_table(self) -> tuple[str, pa.Schema]:
+        """Returns the name and the schema of the default table."""
         # Views and the sides of a conflict (`NAME@A`) do not count.
-        tables = [row["table_name"] for row in listing if row["table_type"] == "TABLE" and "@" not in row["table_name"]]
+        listing = [row for row in self._listing() if row["table_type"] == "TABLE" and "@" not in row["table_name"]]
+        tables = {row["table_name"]: pa.ipc.read_schema(pa.py_buffer(row["table_schema"])) for row in listing}
         observations = [name for name in tables if name == "observations"]
-        air_quality = [name for name in tables if {"parameter", "utc"} <= set(columns[name])]
-        for candidates in tables, observations, air_quality:
+        air_quality = [name for name, schema in tables.items() if _declaration(schema) or {"parameter", "utc"} <= set(schema.names)]
+        for candidates in list(tables), observations, air_quality:
             if len(candidates) == 1:
-                return candidates[0], columns[candidates[0]]
+                return candidates[0], tables[candidates[0]]
         if not tables:
             raise ValueError("there are no tables; create one with `upload` or `overlay import`")
-        raise ValueError(f"there is no default table among {', '.join(sorted(tables))}; use `query(table=...)` or `sql`")
+        raise ValueError(f"there is no default table among {', '.join(sorted(tables))}; use `table=...` or `sql`")
 
-    def _site_table(self) -> tuple[str, str]:
-        """Returns the default table and its column of site IDs."""
-        table, names = self._find_table(None)
-        return table, "site_id" if "site_id" in names and KEY not in names else KEY
+    def _site_table(self, table: str | None) -> tuple[str, str, str]:
+        """Returns the name of `table` or of the default table, and as SQL its site IDs and the order of a site's rows."""
+        table, schema = (table, self.tables().get(table.partition("@")[0], pa.schema([]))) if table else self._default_table()
+        declaration = _declaration(schema)
+        if declaration is None:
+            return table, "site_id" if "site_id" in schema.names and KEY not in schema.names else KEY, "utc, parameter"
+        site = declaration["site"]
+        key = f"{quoted(site['column'])}::text" if "column" in site else "'" + site["constant"].replace("'", "''") + "'"
+        order = [schema.metadata[b"overlay:time_column"].decode(), declaration["values"][0]["parameter"].get("column")]
+        return table, key, ", ".join(quoted(column) for column in order if column)
 
     def _info(self, encoded: bytes, options: pyarrow.flight.FlightCallOptions | None = None) -> pyarrow.flight.FlightInfo:
         return self._flight.get_flight_info(pyarrow.flight.FlightDescriptor.for_command(encoded), options or self._options)
@@ -397,6 +394,11 @@ class Connection:
     def _cancel(self, info: pyarrow.flight.FlightInfo) -> None:
         action = pyarrow.flight.Action("CancelFlightInfo", field(1, info.serialize()))
         list(self._flight.do_action(action, self._cancel_options))
+
+
+def _declaration(schema: pa.Schema) -> Any:
+    """Returns the declaration of a listed table, or None."""
+    return json.loads((schema.metadata or {}).get(b"overlay:declaration", b"null"))
 
 
 def _date(date: Date) -> datetime.date:

@@ -1,21 +1,20 @@
-"""Sends data frames to a table with Flight SQL bulk ingestion, and finds the local cluster and its key."""
+"""Sends data frames to a table with Flight SQL bulk ingestion, and finds the key that permits it."""
 
 from __future__ import annotations
 
 import contextlib
-import ipaddress
 import os
 import re
 import sys
 import threading
 from collections.abc import Iterator, Mapping
-from pathlib import Path
 from typing import Any, Literal
 
 import pyarrow as pa
 import pyarrow.flight
 
 from .calls import call
+from .discovery import LocalCluster, is_loopback
 from .protobuf import command, field, fields, integer
 
 Mode = Literal["create_append", "create", "append", "replace"]
@@ -28,27 +27,15 @@ _BATCH_BYTES_MAX = 4 << 20
 
 
 def find_key(host: str) -> str | None:
-    """Returns the key in `OVERLAY_KEY`, or for a loopback address the one in the nearest `.overlay` directory."""
+    """Returns the key in `OVERLAY_KEY`, or for a loopback address that of the local cluster."""
     if key := os.environ.get("OVERLAY_KEY"):
         return checked_key(key, "OVERLAY_KEY")
     # The key is sent unencrypted, and another host may belong to another cluster.
-    if not _is_loopback(host):
+    if not is_loopback(host):
         return None
-    if state := find_state():
-        with contextlib.suppress(OSError):
-            return checked_key((state / "cluster.key").read_text(errors="replace"), str(state / "cluster.key"))
-    return None
-
-
-def find_state() -> Path | None:
-    """Returns the `.overlay` directory of the cluster that belongs to the working directory or its nearest parent."""
-    here = Path.cwd()
-    for directory in (here, *here.parents):
-        with contextlib.suppress(OSError):
-            # A parent such as /tmp may contain the cluster of another user.
-            if (directory / ".overlay/cluster.key").stat().st_uid == here.stat().st_uid or directory == here:
-                return directory / ".overlay"
-    return None
+    local = LocalCluster.find()
+    key = local.key() if local else None
+    return checked_key(key, f"cluster.key in {local.state}") if local and key else None
 
 
 def checked_key(key: str, source: str) -> str:
@@ -56,13 +43,6 @@ def checked_key(key: str, source: str) -> str:
     if not re.fullmatch(r"[0-9a-fA-F]{64}", key.strip()):
         raise ValueError(f"{source} is not a cluster key: expected 64 hexadecimal digits")
     return key.strip()
-
-
-def _is_loopback(host: str) -> bool:
-    try:
-        return ipaddress.ip_address(host.strip("[]")).is_loopback
-    except ValueError:
-        return host.lower() == "localhost"
 
 
 def ingest(
