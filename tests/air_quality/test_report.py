@@ -176,6 +176,8 @@ def node(readings, monitor):
         place = "--site site --latitude lat --longitude lon"
         node.run(*f"table declare air {place} --monitor sensor --site-name name --site-status status --value pm25_a --value pm25_b".split())
         node.run(*f"table declare agency {place} --value pm25 --duration 1h --checked".split())
+        for table in "air", "agency":
+            node.run("site", table, "--accept")
         node.run("flag", "air", "--site", "s3", "--from", f"{FLAG[0]}", "--to", f"{FLAG[1]}", "--reason", "<b>barbecue</b>")
         node.run("flag", "air", "--site", "s3", "--from", "2024-07-05", "--reason", "another month")
         node.run("flag", "air", "--site", "bedroom", "--from", "2024-06-05", "--to", "2024-06-06", "--reason", "candles")

@@ -77,7 +77,7 @@ def test_joining_and_hidden_sites_make_no_trend(node):
     rows = pd.concat([road, *(site[days.day >= "2021"] for site in others)])
     declare(node, "town", rows, "--site-status status --value pm10 --checked")
     text, page = report(node, "town", "2023 --parameter pm10 --limit 41")
-    for part in ["No clear trend for PM10", "from January 2014", "31 days against 0", "These are the default", "1 indoor, private or", "--wind"]:
+    for part in ["No clear trend for PM10", "from January 2014", "31 days against 0", "These are the default", "1 indoor, retired or", "--wind"]:
         assert part in text, (part, text)
     assert {y for _, y in page.charts["Trend of PM10 across 2 sites"]["Monthly mean"]} == {None, *range(21, 33)}
     assert "Bedroom" not in text + page.markup
