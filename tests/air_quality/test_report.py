@@ -13,7 +13,7 @@ import pytest
 from launcher import Cluster, linked_config
 
 from . import town
-from .checks import calibrated_pm25, check_series, clock_hours
+from .checks import check_series, clock_hours
 
 pytestmark = pytest.mark.step("calibrate")
 
@@ -148,7 +148,7 @@ def checked_hours(readings):
             is_calibrated = status == "ok" and site == "s3" and utc >= CALIBRATED_FROM
             if is_calibrated:
                 status = "extrapolated" if value > 80 else "ok"
-                value = calibrated_pm25(value, 0.5, 0.6, 80)
+                value = 0.5 + 0.6 * value
             hours.append((site, utc, utc + OFFSET, status, value, is_calibrated, not a.readings))
     hours = pd.DataFrame(hours, columns=["site", "utc", "local", "status", "value", "is_calibrated", "is_empty"])
     # The usable sensors are averaged. Without one, the first that has a reading gives the status.
@@ -380,7 +380,7 @@ def test_every_number_of_a_calibration_equals_pandas(node, readings, monitor):
 
     def fit(values):
         slope, intercept = np.polyfit(fitted.raw, fitted.reference, 1)
-        return values.map(lambda value: calibrated_pm25(value, intercept, slope, fitted.raw.max()))
+        return (intercept + slope * values).clip(lower=0)
 
     def daily(series):
         days = series.groupby((series.index + OFFSET).floor("D"))

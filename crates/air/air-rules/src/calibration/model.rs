@@ -8,13 +8,12 @@ use crate::indices::{purpleair_cf_1, purpleair_pm25};
 /// The relative humidity in percent that replaces a missing one for particles, as in EPA's tool ASNAT. It changes EPA's
 /// correction by at most 4.3 µg/m³.
 const ASSUMED_HUMIDITY: f64 = 50.0;
-/// The factor by which PM2.5 rises faster than EPA's curve, from the end of the fitted range until it meets the curve.
+/// The factor by which PM2.5 rises faster than its default value, from the end of the fitted range until they meet.
 const CATCH_UP_RATE: f64 = 2.0;
-/// The share of EPA's curve to which a sensor without that default returns. The curve was not fitted to its make. The
-/// share was chosen on one network, Denver's of 2018, which had no heavy smoke.
-const OTHER_MAKE_SHARE: f64 = 0.9;
+/// The slope of PM2.5 below which the sensor has failed in most hours. Working ones read at most a few times too high.
+pub(super) const PM25_SLOPE_MIN: f64 = 0.1;
 /// The raw PM2.5 in µg/m³ up to which a range is clean air. At [`CATCH_UP_RATE`], no line that ends here lowers a
-/// value above 100 µg/m³ by more than a fifth against EPA's curve.
+/// value above 100 µg/m³ by more than a fifth against EPA's curve, for a sensor that has the curve.
 pub const CLEAN_RAW_MAX: f64 = 65.0;
 
 /// A correction of an hour's mean.
@@ -89,21 +88,19 @@ impl Model {
 }
 
 impl Line {
-    /// Corrects a mean. Above the fitted range, PM2.5 returns to EPA's curve if it is below it.
+    /// Corrects a mean. Above the fitted range, a sensor that has EPA's curve by default returns to it, or stays parallel
+    /// to it if it is above. The curve describes how a Plantower sensor flattens in smoke, so others stay on their line.
     ///
-    /// If it is above the curve, it stays parallel to it. A sensor without that default stays on its line instead,
-    /// because it may be of a make that reads low.
+    /// A line of PM2.5 that is too flat for `overlay calibrate` to store would hide smoke. It returns to the raw value.
     pub fn apply(&self, instrument: Instrument, raw: f64, humidity: Option<f64>) -> f64 {
-        let on_line = self.at(instrument, raw, humidity);
-        if raw <= self.raw_max || instrument.curve.is_none() {
-            return on_line;
+        let returns_to_default = instrument.curve.is_some() && (instrument.is_corrected || self.slope < PM25_SLOPE_MIN);
+        if raw <= self.raw_max || !returns_to_default {
+            return self.at(instrument, raw, humidity);
         }
         let at_end = self.at(instrument, self.raw_max, humidity);
-        let on_curve = instrument.epa(raw, None);
-        let rise = on_curve - instrument.epa(self.raw_max, None);
-        let continued = if instrument.is_corrected { at_end + rise } else { on_line };
-        let target = if instrument.is_corrected { on_curve } else { OTHER_MAKE_SHARE * on_curve };
-        continued.max(target.min(at_end + CATCH_UP_RATE * rise))
+        let default = instrument.baseline(raw, None);
+        let rise = default - instrument.baseline(self.raw_max, None);
+        (at_end + rise).max(default.min(at_end + CATCH_UP_RATE * rise))
     }
 
     fn at(&self, instrument: Instrument, raw: f64, humidity: Option<f64>) -> f64 {
@@ -189,7 +186,7 @@ mod tests {
 
     #[test]
     fn any_line_from_clean_air_rises_steadily_to_the_curve() {
-        for correction in [None, Some("atm"), Some("cf_1")] {
+        for correction in [Some("atm"), Some("cf_1")] {
             let sensor = Instrument::new("PM2.5", "UG/M3", correction);
             for (slope, raw_max) in [(0.001, CLEAN_RAW_MAX), (0.3, 5.0), (0.6, 40.0), (2.0, 20.0)] {
                 let line = Line { intercept: -2.0, slope, raw_max, ..LINE };
@@ -206,6 +203,14 @@ mod tests {
     }
 
     #[test]
+    fn a_sensor_without_the_curve_stays_on_its_line_unless_that_is_flat() {
+        let sensor = Instrument::new("PM2.5", "UG/M3", None);
+        assert_near(LINE.apply(sensor, 800.0, None), 401.0);
+        let flat = Line { intercept: 0.0, slope: 0.05, ..LINE };
+        assert_eq!([10.0, 15.0, 800.0].map(|raw| flat.apply(sensor, raw, None)), [0.5, 10.5, 800.0]);
+    }
+
+    #[test]
     fn a_steep_line_continues_only_without_the_default_correction() {
         let line = Line { slope: 2.0, ..LINE };
         assert_near(line.apply(Instrument::new("PM2.5", "UG/M3", None), 100.0, None), 201.0);
@@ -215,7 +220,7 @@ mod tests {
     #[test]
     fn scales_the_curve_to_the_unit() {
         let line = Line { intercept: 0.0, raw_max: 0.01, ..LINE };
-        assert_near(line.apply(Instrument::new("PM2.5", "MG/M3", None), 0.1, None), OTHER_MAKE_SHARE * 0.080_04);
+        assert_near(line.apply(Instrument::new("PM2.5", "MG/M3", Some("atm")), 0.1, None), 0.080_04);
     }
 
     #[test]

@@ -4,7 +4,7 @@ use overlay_core::Date;
 use overlay_core::plural::plural;
 use serde::{Deserialize, Serialize};
 
-use super::model::Instrument;
+use super::model::{Instrument, PM25_SLOPE_MIN};
 use super::outliers;
 use super::statistics::{ClockShift, Fit, FitError, Metrics, Pair, Series, Spread, daily_means, range};
 use super::targets::{Interval, Targets};
@@ -22,8 +22,6 @@ const PAIRS_ADVISED: usize = 540;
 const DAYS_MIN: usize = 3;
 /// The R² below which the sensor explains less of the reference than it leaves unexplained.
 const WEAK_R2: f64 = 0.5;
-/// The slope of PM2.5 below which the sensor has failed in most hours. Working ones read at most a few times too high.
-pub(super) const PM25_SLOPE_MIN: f64 = 0.1;
 /// The difference between two errors that is due to rounding.
 const RMSE_TOLERANCE: f64 = 1e-9;
 

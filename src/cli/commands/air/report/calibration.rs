@@ -32,7 +32,7 @@ pub fn render(report: &Report) -> String {
             "sensor (y) with the reference (x); the correction goes the other way. "
             "Bias is the mean error, RMSE the root of the mean squared error, and NRMSE that in percent "
             "of the reference's mean. Hours in which an instrument was far off are neither fitted nor tested. "
-            "Above the fitted range, PM2.5 returns to EPA's curve for smoke."
+            "Above the fitted range, a sensor that has EPA's correction by default returns to it."
         }
     };
     let subtitle = format!("{} in table {}", report.parameter, report.table);

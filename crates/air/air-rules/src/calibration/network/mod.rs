@@ -9,9 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 
-use super::model::Instrument;
+use super::model::{Instrument, PM25_SLOPE_MIN};
 use super::outliers;
-use super::report::PM25_SLOPE_MIN;
 use super::statistics::{Fit, Metrics, Pair, Series};
 use super::uncertainty::Errors;
 use crate::area::median;
