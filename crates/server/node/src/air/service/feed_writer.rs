@@ -138,7 +138,7 @@ impl Run<'_> {
                 let written = self.write_numbered(&fetched.readings, *hours.end()).await;
                 match fetched.error {
                     Some(error) => Err(error),
-                    None => written.map(summarize),
+                    None => Ok(summarize(written?) + &fetched.notes),
                 }
             }
             Feed::SensorCommunity { area } => {

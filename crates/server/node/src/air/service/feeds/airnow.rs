@@ -125,7 +125,7 @@ async fn download(
     etag: Option<&HeaderValue>,
 ) -> Result<Download, FeedError> {
     let path = path_of(hour, file);
-    downloader.get(&Request { path: &path, query: &[], etag, has_lines: true }).await
+    downloader.get(&Request { path: &path, etag, has_lines: true, ..Request::default() }).await
 }
 
 async fn parse_file(content: Bytes, hour: i64, file: usize, spec: &ImportSpec) -> Result<RecordBatch, FeedError> {

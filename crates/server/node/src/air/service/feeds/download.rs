@@ -42,6 +42,8 @@ pub(crate) struct Request<'a> {
     pub etag: Option<&'a HeaderValue>,
     /// Whether a file without a final line end is truncated.
     pub has_lines: bool,
+    /// Whether an error of the server often lasts for days, so that it is retried only once.
+    pub may_stay_broken: bool,
 }
 
 /// The response to a [`Request`].
@@ -135,6 +137,9 @@ impl Downloader {
                 | DownloadError::Refused(_)
                 | DownloadError::Redirected(_)
                 | DownloadError::TooLarge => {
+                    return Err(request.error(cause));
+                }
+                DownloadError::Unavailable(_) if request.may_stay_broken && attempt > 0 => {
                     return Err(request.error(cause));
                 }
                 _ => sleep(backoff).await,

@@ -18,7 +18,7 @@ use overlay_core::api::failure::Failure;
 
 use self::download::DownloadError;
 
-/// The number of consecutive failed hours or series after which the server or the cluster is taken to be down.
+/// The number of consecutive failed hours or series after which the server or the cluster may be down.
 pub const FAILURES_MAX: i64 = 3;
 
 /// The reason why readings were not imported.
