@@ -48,34 +48,34 @@ assert Counter(row["sensor"] for row in readings) == dict.fromkeys(urls, 97) | {
 last = {row["sensor"]: row for row in readings}
 assert time.time() - last["school"]["time"].timestamp() < 3600 and last["school"]["pm25_atm_b"] >= 3000, last
 
-# The console's map shows this view. The failed channel leaves no value there, and the list of problems names it.
+# The console's map shows this view. The school has the value of its working channel, and the list of problems names it.
 assert "/assets/" in get_anonymously("/")
 mapped = {row["site_id"]: row for row in select("SELECT * FROM air_current WHERE parameter = 'PM2.5'")}
-assert {name for name, row in mapped.items() if row["value"] is not None} == WORKING | {"gym"}, mapped
-assert (mapped["school"]["status"], mapped["school"]["aqi"]) == ("out of range", None), mapped
+assert {name for name, row in mapped.items() if row["value"] is not None} == WORKING | {"gym", "school"}, mapped
+assert mapped["school"]["status"] == "one channel" and mapped["school"]["value"] < 2 * mapped["library"]["value"], mapped
 for name in WORKING:
     assert (mapped[name]["latitude"], mapped[name]["calibration"]) == (last[name]["latitude"], "epa"), mapped
-problems = {row["site_id"]: row["problem"] for row in select("SELECT site_id, problem FROM air_health WHERE removes_values")}
+problems = {row["site_id"]: row["problem"] for row in select("SELECT site_id, problem FROM air_health")}
 assert problems == {"school": "channels disagree", "farm": "silent"}, problems
 
-# The alert omits the failed and the indoor sensor. It keeps the farm, which fell silent in the smoke.
+# The alert omits the indoor sensor. It keeps the farm, which fell silent in the smoke.
 wait_until(lambda: re.search(r"^smoke +firing\b", run("alert", "list"), re.M), interval=0.2)
 [alert] = json.loads(run("alert", "list", "--json"))
-assert {instance["labels"]["site_id"] for instance in alert["instances"]} == WORKING | {"farm"}, alert
+assert {instance["labels"]["site_id"] for instance in alert["instances"]} == WORKING | {"school", "farm"}, alert
 
 assert "/assets/" in get_anonymously("/public/air")
 page = json.loads(get_anonymously("/api/v1/public/air"))
 assert (page["title"], page["text"], page["is_complete"]) == ("Air in our town", "Volunteers run these sensors.", True), page
 published = {site["name"]: site for site in page["sites"]}
-assert {name: site["status"] for name, site in published.items()} == dict.fromkeys(WORKING, "ok") | {"school": "out of range", "farm": "silent"}, page
-assert {name for name, site in published.items() if site["aqi"] is not None} == WORKING, page
-assert page["summary"]["sensors"] == len(WORKING) and page["summary"]["aqi"] > 100, page
+assert {name: site["status"] for name, site in published.items()} == dict.fromkeys(WORKING, "ok") | {"school": "one channel", "farm": "silent"}, page
+assert {name for name, site in published.items() if site["aqi"] is not None} == WORKING | {"school"}, page
+assert page["summary"]["sensors"] == len(WORKING) + 1 and page["summary"]["aqi"] > 100, page
 for name, site in published.items():
     assert (site["latitude"], site["longitude"]) != (last[name]["latitude"], last[name]["longitude"]), site
-# The channel failed 48 hours before the last reading.
+# The history continues after the channel failed.
 history = json.loads(get_anonymously(f"/api/v1/public/air?site={published['school']['id']}"))["series"]
 newest_s = max(point[0] for series in history for point in series["points"]) / 1000
-assert 48 <= (last["school"]["time"].timestamp() - newest_s) / 3600 < 50, history
+assert (last["school"]["time"].timestamp() - newest_s) / 3600 < 2, history
 
 # The report is that of the month in which the readings began. The town's standard time is 8 hours behind UTC.
 hours = Counter(f"{row['time'] - timedelta(hours=8):%Y-%m-%d}" for row in readings if row["sensor"] == "library")
@@ -89,7 +89,7 @@ assert {name for name in urls if f">{name}<" in html} == WORKING | {"school", "f
 # Each device also has a row in the table of sites.
 assert f"intact: 2 tables, {len(readings) + len(urls):,} rows" in run("restore", "backups", "--dry-run")
 
-# The optional commands in the text give the school a value, rename the park and hide the clinic.
+# The optional commands in the text flag the school's failed channel, rename the park and hide the clinic.
 for command in re.findall(r"`overlay ((?:flag|site) [^`]+)`", guide):
     run(*shlex.split(command))
 statuses = {site["name"]: site["status"] for site in json.loads(get_anonymously("/api/v1/public/air"))["sites"]}

@@ -193,7 +193,7 @@ def test_alert_names_each_fault_once_and_spares_real_air(towns):
     assert reasons["2_dead_laser"] == "The sensor reports, but has sent no PM2.5 for 31 hours."
 
 
-def test_agency_monitors_can_only_be_silent(towns):
+def test_validated_monitors_can_only_be_silent(towns):
     towns.run("import", "air.csv", "--table", "agency")
     towns.run(*DECLARE.replace(" air ", " agency ").split(), "--value", "pm25", "--checked")
     # The view of this name is an input of the health view, which the table must not replace.
@@ -230,12 +230,15 @@ BORDERLINE = {
     "room": (sensor(108, swing=1.8), "probably indoors false .* by 1 °C a day, and by 10 °C"),
     "three_in_a_row": (failing(1, 2, 3), "out of range true"),
     "two_in_a_row": (failing(1, 2, 4), None),
-    "stuck_far_from_b": (sensor(channels=lambda age, air: (1.5, 5.6 + age % 2 / 10)), "channels disagree true"),
-    "stuck_near_b": (sensor(channels=lambda age, air: (1.5, 5.4 + age % 2 / 10)), "stuck true"),
+    "stuck_beside_b": (sensor(channels=lambda age, air: (1.5, 5.6 + age % 2 / 10)), "channels disagree false"),
+    # A channel of at most 1 µg/m³ does not count alone.
+    "stuck_far_from_dead_b": (sensor(channels=lambda age, air: (5, 0.8 + age % 2 / 10)), "channels disagree true"),
+    "stuck_near_dead_b": (sensor(channels=lambda age, air: (4.8, 0.8 + age % 2 / 10)), "stuck true"),
     # Every hour passes EPA's rule, because the channels differ by less than 5 µg/m³.
     "dead_in_clean_air": (sensor(channels=lambda age, air: (4 + age % 5 / 5, 0)), "channels disagree false"),
     "lost_b_today": (without_b(1), "channels disagree true"),
     "lost_b": (without_b(20), "channels disagree false .* A counts alone"),
+    "lost_a": (sensor(channels=lambda age, air: (air if age > 72 else None, air)), "channels disagree false .* B counts alone"),
     "lost_b_long_ago": (without_b(21), None),
     "flagged_b": (without_b(3), None),
     "one_laser": (sensor(channels=lambda age, air: (air, None)), None),

@@ -7,6 +7,7 @@ from statistics import fmean, median_high, median_low
 from typing import NamedTuple
 
 HOUR = 3600
+WEATHER = {("RHUM", "PERCENT"): (0, 100), ("TEMP", "C"): (-90, 80)}
 
 
 class Hour(NamedTuple):
@@ -108,7 +109,8 @@ def check_series(readings, parameter, unit, hour_of, particle_range=(0, 2000), e
     def is_in_range(value):
         if is_particles:
             return particle_range[0] <= value <= particle_range[1] and value not in (999.9, 1999.9, error_value)
-        return parameter != "RHUM" or 0 <= value <= 100
+        low, high = WEATHER.get((parameter, unit), (-math.inf, math.inf))
+        return low <= value <= high
 
     by_hour = defaultdict(list)
     accepted = defaultdict(list)
@@ -142,6 +144,9 @@ def compare_channels(a, b):
     if "flagged" in (a.status, b.status):
         other = a if b.status == "flagged" else b
         return other.status if other.readings else "flagged", [other]
+    for own, other in (a, b), (b, a):
+        if own.status == "ok" and own.mean > 1 and other.status in ("out of range", "stuck"):
+            return "one channel", [own]
     statuses = [channel.status if channel.readings else "channel missing" for channel in (a, b)]
     for status in "out of range", "incomplete", "stuck", "channel missing":
         if status in statuses:
@@ -155,11 +160,3 @@ def epa(raw, humidity=50):
     linear = (0.524 + 0.262 * min(1, max(0, (raw - 30) / 20))) * raw - 0.0862 * humidity + 5.75
     weight = min(1, max(0, (raw - 210) / 50))
     return (1 - weight) * linear + weight * (2.966 + 0.69 * raw + 0.000884 * raw**2)
-
-
-def calibrated_pm25(raw, intercept, slope, raw_max):
-    """Applies a line to a sensor without a default correction, as docs/analyse/calibration.md describes."""
-    on_line = max(0, intercept + slope * raw)
-    if raw <= raw_max:
-        return on_line
-    return max(on_line, min(0.9 * epa(raw), intercept + slope * raw_max + 2 * (epa(raw) - epa(raw_max))))

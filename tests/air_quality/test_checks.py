@@ -9,7 +9,7 @@ from datetime import UTC, date, datetime, timedelta
 
 import pytest
 
-from .checks import HOUR, calibrated_pm25, check_series, clock_hours, compare_channels, mean
+from .checks import HOUR, check_series, clock_hours, compare_channels, mean
 from .support import Node, comparable
 
 pytestmark = pytest.mark.step("air-quality")
@@ -39,6 +39,8 @@ def generate(generator, site):
         humidity = generator.choice([255, None, *[generator.randrange(101)] * 20])
         if site == "failing":
             b = {5: 3333, 6: 999.9, 7: -1, 8: a + 80, 9: None}.get(hour % 12, b)
+            a = {11: 0, 17: 3333}.get(hour % 24, a)
+            b = 3333 if a == 0 else b
             humidity = 255 if hour % 12 == 10 else humidity
         elif site == "stuck":
             a, b = (7, 7) if 2 <= hour < 31 else (150, 150) if 40 <= hour < 45 else (a, b)
@@ -98,7 +100,7 @@ def calibrate(site, utc, raw, humidity):
         return ("ok", 2 * raw, "linear from 2024-06-01") if utc < START + 36 * HOUR else ("ok", raw, None)
     if humidity is None:
         humidity = 50
-    return "extrapolated" if raw > 500 else "ok", calibrated_pm25(raw, 1 + 0.01 * humidity, 0.5, 500), "linear"
+    return "extrapolated" if raw > 500 else "ok", 1 + 0.01 * humidity + 0.5 * raw, "linear"
 
 
 def checked(site, rows, hour_of):
@@ -115,8 +117,9 @@ def checked(site, rows, hour_of):
         b = second[utc]
         status, used = compare_channels(a, b)
         value = name = None
-        if status == "ok":
-            status, value, name = calibrate(site, utc, mean(it.mean for it in used), humidity[utc].mean)
+        if status in ("ok", "one channel"):
+            fit, value, name = calibrate(site, utc, mean(it.mean for it in used), humidity[utc].mean)
+            status = fit if status == "ok" else status
         counts = max(it.readings for it in used), max(it.expected or 0 for it in used) or None, a.flagged + b.flagged
         hours.append((site, utc, status, mean(it.raw for it in used), value, name, *counts, a.raw, b.raw))
     return hours
@@ -132,7 +135,7 @@ def select(node, sql):
 
 
 def test_checked_hours_follow_the_rules(node, hours):
-    assert len({hour[2] for hour in hours}) == 8, "the readings must have every status"
+    assert len({hour[2] for hour in hours}) == 9, "the readings must have every status"
     assert select(node, f"SELECT {COLUMNS} FROM air_checked WHERE parameter = 'PM2.5'") == comparable(hours)
 
 
@@ -201,13 +204,14 @@ def test_condition_on_a_long_table_keeps_the_humidity(node):
 
 
 def test_purpleair_is_corrected_as_by_epa(node):
-    # The values are those of EPA's ASNAT, except that it keeps negative results, and rejects an impossible humidity.
+    # The values are those of EPA's ASNAT, except that it keeps negative results, and rejects an impossible humidity or channel.
     cases = [
         (40, 40, 50, "ok", 27.64),
         (27, 13, 50, "ok", 11.92),
         (0, 0, 100, "ok", 0.0),
         (27, 12.9, 50, "channels disagree", None),
         (-1, 1, 50, "out of range", None),
+        (3330, 20, 50, "one channel", 11.92),
         (None, 20, 50, "channel missing", None),
         (20, 20, 101, "ok", 11.92),
     ]
@@ -225,6 +229,39 @@ def test_purpleair_without_atm_is_corrected_from_cf_1(node):
     import_rows(node, "heavy", "time_stamp sensor_index pm2.5_cf_1 pm2.5_alt humidity", readings)
     expected = [(*case, "epa") for case in cases]
     assert select(node, "SELECT raw, value, calibration FROM heavy_checked WHERE parameter = 'PM2.5'") == comparable(expected)
+
+
+def test_only_the_validated_readings_of_an_agency_are_exempt(node):
+    cases = [("airnow", None, False), ("cpcb", None, False), ("uk-air", "P", False), ("uk-air", "V", True), ("aqs-hourly", None, True)]
+    values = [-2, 5863, 10_000, -99, *[985] * 24]
+    readings = [
+        (source, f"s{index}", "m", "PM2.5", text(START + hour * HOUR), 3600, value, "UG/M3", True, flag, "mean", None, "Park", 51.5, 0, "UTC")
+        for index, (source, flag, _) in enumerate(cases)
+        for hour, value in enumerate(values)
+    ]
+    header = "source site_id monitor_id parameter utc duration value unit valid flag statistic variant site_name latitude longitude time_zone"
+    import_rows(node, "official", header, readings)
+    for index, (*_, is_validated) in enumerate(cases):
+        kept = values if is_validated else [-2, 5863, None, None, *[985] * 23, None]
+        hours = node.query(f"SELECT value FROM official_checked WHERE site_id = 's{index}' AND is_agency ORDER BY utc").fetchall()
+        assert [value for (value,) in hours] == kept, cases[index]
+    node.run("sql", "DELETE FROM official WHERE source <> 'airnow'")
+    assert select(node, "SELECT sum(hours) FROM official_daily") == [(25,)]
+
+
+@pytest.mark.parametrize("options", [[], ["--checked"]])
+def test_a_code_for_variable_wind_is_no_direction(node, options):
+    import_rows(node, "vane", "time ws wd", [(text(START + hour * HOUR), 1, 990 if hour % 4 == 0 else 90) for hour in range(24)], "--replace")
+    node.run(*"table declare vane --value ws=WS:M/S --value wd --duration 1h".split(), *options)
+    assert select(node, "SELECT hours, value FROM vane_daily WHERE parameter = 'WD'") == [(18, 90)]
+
+
+def test_a_flag_on_channel_a_covers_it_without_its_suffix(node):
+    import_rows(node, "lone", "site time pm25_a pm25_b pm25", [("pair", text(START), 4, 4, None), ("single", text(START), None, None, 400)])
+    node.run(*"table declare lone --site site --value pm25_a --value pm25_b --value pm25".split())
+    assert "flagged 1 reading" in node.run(*"flag lone --site single --channel pm25_a --reason failed".split())
+    assert select(node, "SELECT site_id, status FROM lone_checked") == [("pair", "ok"), ("single", "flagged")]
+    assert select(node, "SELECT site_id, flagged FROM lone_sites") == [("pair", 0), ("single", 1)]
 
 
 def test_agency_data_lose_no_hour(node):

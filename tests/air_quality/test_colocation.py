@@ -177,4 +177,7 @@ def test_purpleair_preset_checks_and_corrects_as_asnat_does(node):
     for site, case in enumerate(cases, 1):
         if case["humidity"] in ("", "-1", "101"):
             expected[str(site),] = 0.524 * float(case["a"]) - 0.0862 * 50 + 5.75
+        # It also drops the good channel beside an impossible one.
+        if (case["a"], case["b"]) == ("10", "3000"):
+            expected[str(site),] = 0.524 * 10 - 0.0862 * 50 + 5.75
     assert select(node, "SELECT site_id, value FROM purple_checked WHERE parameter = 'PM2.5'", 1) == near(expected)

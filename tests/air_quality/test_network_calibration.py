@@ -151,6 +151,23 @@ def test_the_job_of_an_archive_waits_and_a_second_run_replaces_its_fits(node):
     assert jobs(node)[0]["state"] == "ok"
 
 
+def test_a_live_monitor_that_fails_does_not_calibrate(node):
+    start = 18_000 * DAY
+    air = {utc: round(15 + 10 * math.sin(utc / 5 / HOUR), 2) for utc in range(start, start + 16 * DAY, HOUR)}
+    load(node, "air", {("near", utc): (45.0, 7.0, 2 * value) for utc, value in air.items()})
+    declare(node, "air")
+    lines = ["location_id,sensors_id,location,datetime,lat,lon,parameter,units,value"]
+    for utc, value in air.items():
+        end = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(utc + HOUR))
+        lines.append(f"1,1,Park,{end},45.0,7.0,pm25,µg/m³,{value if utc < start + 8 * DAY else 985 if utc < start + 12 * DAY else -99}")
+    (node.dir / "monitors.csv").write_text("\n".join(lines) + "\n", encoding="utf-8")
+    node.run("import", "monitors.csv", "--constant", "source=openaq-archive")
+    node.run("network", "air", "--add", "monitors")
+    calibrate(node, "--apply")
+    fits = select(node, FITS)
+    assert fits[-1]["day"] >= start + 14 * DAY and [round(fit["slope"], 2) for fit in fits] == [0.5] * len(fits), fits
+
+
 def test_a_fit_applies_only_to_its_make_and_never_comes_from_a_private_site(node):
     today = int(time.time()) // DAY * DAY
     air = {utc: round(15 + 10 * math.sin(utc / 5 / HOUR), 2) for utc in range(today - 8 * DAY, today - HOUR, HOUR)}

@@ -33,6 +33,11 @@ LAYOUTS = {
     "sensor-community": ("sensor-community", 1),
     "cpcb": ("cpcb", 5.5),
 }
+# The live samples have some impossible pressures, and India's hours, which start at half past, need three quarters.
+KEPT_LIVE = """SELECT * EXCEPT (value), CASE WHEN
+        (parameter <> 'BARPR' OR value * CASE WHEN unit = 'MMHG' THEN 1.333 ELSE 1 END BETWEEN 300 AND 1100)
+        AND (duration = 3600 OR count(value) OVER (PARTITION BY parameter, (to_unixtime(utc) + 1800) / 3600) >= 3)
+    THEN value END AS value FROM t"""
 
 
 def samples():
@@ -80,9 +85,9 @@ class Samples(unittest.TestCase):
         self.assertTrue(len(actual) == len(expected) > 0, (len(actual), len(expected)))
         self.assertEqual([pair for pair in zip(comparable(actual), comparable(expected)) if pair[0] != pair[1]][:3], [])
 
-    def check_hours_are_kept(self, table):
-        """Compares the checked hours with the means of the valid readings of each site."""
-        readings = self.node.query(f"SELECT site_id, parameter, utc, value, time_zone FROM {table} WHERE valid AND duration < 82800")
+    def check_hours_are_kept(self, table, readings):
+        """Compares the checked hours with the means of the `readings` of each site."""
+        readings = self.node.query(f"SELECT site_id, parameter, utc, value, time_zone FROM ({readings}) WHERE value IS NOT NULL AND duration < 82800")
         hours = defaultdict(list)
         for site, parameter, time, value, time_zone in readings.project("* REPLACE (utc::TIMESTAMP AS utc)").fetchall():
             local = time + timedelta(seconds=standard_offset_s(time_zone, time))
@@ -108,9 +113,10 @@ class Samples(unittest.TestCase):
                 times = [datetime.fromisoformat(time) - shift for time in (first, last)]
                 self.assertEqual(actual, [int(readings), int(sites), int(missing), *times])
                 self.assertAlmostEqual(actual_total, float(total), delta=6e-5)
-                self.check_daily("t_daily(jurisdiction => 'us')", "SELECT * FROM t", offset, is_sensor=preset == "sensor-community")
+                kept = KEPT_LIVE if preset in ("airnow-hourlydata", "cpcb") else "SELECT * FROM t"
+                self.check_daily("t_daily(jurisdiction => 'us')", kept, offset, is_sensor=preset == "sensor-community")
                 if preset != "sensor-community":
-                    self.check_hours_are_kept("t")
+                    self.check_hours_are_kept("t", kept)
 
     def test_days_of_the_fire_season(self):
         readings = """SELECT full_aqs_id AS site_id, full_aqs_id AS monitor_id, parameter, unit, utc, raw_concentration AS value,

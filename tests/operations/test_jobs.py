@@ -15,6 +15,7 @@ pytestmark = pytest.mark.step("operations")
 KEY = "k3y-0123456789abcdef"
 AREA = "48,9,49,10"
 HOUR = datetime.now(UTC).replace(minute=0, second=0, microsecond=0) - timedelta(hours=2)
+BROKEN = range(800, 804)
 ARCHIVE = "sensor_id;sensor_type;location;lat;lon;timestamp;P2\n1;SDS011;5;48.5;9.5;2024-01-01T00:00:00;7\n"
 
 
@@ -85,9 +86,28 @@ def openaq_time(moment):
     return {"utc": moment.strftime("%Y-%m-%dT%H:%M:%SZ"), "local": moment.isoformat()}
 
 
-def openaq_hour(start, value, has_flags=False):
+def openaq_hour(start, value, has_flags=False, readings=4):
     period = {"label": "1hour", "datetimeFrom": openaq_time(start), "datetimeTo": openaq_time(start + timedelta(hours=1))}
-    return {"value": value, "flagInfo": {"hasFlags": has_flags}, "period": period, "coordinates": None}
+    coverage = {"expectedCount": 4, "observedCount": readings, "percentComplete": 25.0 * readings}
+    return {"value": value, "flagInfo": {"hasFlags": has_flags}, "period": period, "coverage": coverage, "coordinates": None}
+
+
+def serve_openaq(server, sites):
+    """Serves three days of `(parameter, unit, value by age)` for each site, with the faults of the real service.
+
+    A block of adjacent series always fails, one location has never reported, and another lists a series that is silent.
+    """
+    locations = [openaq_location(id) for id in BROKEN] + [openaq_location(900, datetimeLast=None), openaq_location(901)]
+    server.responses = {f"/v3/sensors/{id}/hours": [(500, {}, "Internal Server Error")] for id in BROKEN}
+    server.responses["/v3/sensors/901/hours"] = [ok({"results": []})]
+    for id, (name, series) in enumerate(sites.items(), 1):
+        sensors = []
+        for sensor, (parameter, unit, value) in enumerate(series, 10 * id):
+            sensors.append({"id": sensor, "parameter": {"name": parameter, "units": unit}})
+            hours = [openaq_hour(HOUR - timedelta(hours=age), value(age), readings={30: 2, 31: 3}.get(age, 4)) for age in range(72)]
+            server.responses[f"/v3/sensors/{sensor}/hours"] = [ok({"results": hours[::-1]})]
+        locations.append(openaq_location(id, name=name, sensors=sensors, provider={"id": 1, "name": "agency"}))
+    server.responses["/v3/locations"] = [ok({"results": locations})]
 
 
 def test_openaq_joins_a_network_and_only_its_monitors_are_references(node, server):
@@ -114,8 +134,44 @@ def test_openaq_joins_a_network_and_only_its_monitors_are_references(node, serve
 
     server.responses["/v3/sensors/1/hours"] = [ok("<html>")]
     server.responses["/v3/sensors/2/hours"] = [ok({"results": [openaq_hour(HOUR, 21)]})]
-    add(node, "monitors", *words, "--sensors", state="failing")
+    assert "left out 1 sensor that failed (1)" in add(node, "monitors", *words, "--sensors")["message"]
     assert rows(node, "SELECT value FROM air_history WHERE site_id = '2'") == [(21,)]
+    add(node, "monitors", *words, state="failing")
+
+
+def test_the_faults_of_openaq_spoil_no_other_series_and_are_not_believed(node, server):
+    def usual(age):
+        return 20 + 3 * (age % 7)
+
+    particles = {
+        "healthy": usual,
+        "negative": lambda age: -2 - age % 3,
+        "smoke": lambda age: 1500 + age,
+        "stuck": lambda age: 985,
+        "absurd": lambda age: {0: 10_000, 40: 2e16, 41: -2e30}.get(age, usual(age)),
+        "codes": lambda age: -99 if age < 6 else usual(age),
+    }
+    sites = {name: [("pm25", "µg/m³", value)] for name, value in particles.items()}
+    sites["india"] = [("o3", "µg/m³", usual), ("no2", "ppb", usual), ("co", "ppb", lambda age: usual(age) / 20)]
+    serve_openaq(server, sites)
+    message = add(node, "faulty", "openaq", "--area", AREA, "--key-file", "key", "--base-url", server.url)["message"]
+    assert "2 sensors with an impossible unit (71, 72)" in message and "4 sensors that failed (800, 801, 802, 803)" in message
+    paths = [request["path"] for request in server.requests]
+    assert (paths.count("/v3/sensors/800/hours"), paths.count("/v3/sensors/900/hours")) == (2, 0)
+
+    # One hour of each has half of its readings.
+    hours = dict(rows(node, "SELECT site_name, count(value) FROM faulty_checked GROUP BY 1"))
+    assert hours == {"healthy": 71, "negative": 71, "smoke": 71, "stuck": 23, "absurd": 68, "codes": 65, "india": 71}
+    failed = rows(node, "SELECT site_name, status FROM faulty_current WHERE aqi IS NULL ORDER BY 1")
+    assert [row for row in failed if row[0] != "negative"] == [("absurd", "out of range"), ("codes", "out of range"), ("stuck", "stuck")]
+    assert rows(node, "SELECT site_name, problem FROM faulty_health ORDER BY 1") == [("codes", "out of range"), ("stuck", "stuck")]
+
+    # If the list fails too, it is an outage, and the later series are not requested.
+    server.responses["/v3/locations"].append((403, {}, ""))
+    server.requests.clear()
+    add(node, "faulty", "openaq", "--area", AREA, "--key-file", "key", "--base-url", server.url, state="failing")
+    assert "/v3/sensors/803/hours" not in [request["path"] for request in server.requests]
+    node.run("job", "remove", "faulty")
 
 
 def community_report(id, values, **place):

@@ -23,6 +23,8 @@ pub struct Reading<'a> {
     /// For an instrument that reports on change, the longest time for which the value stays in force. Otherwise 0.
     pub hold_s: u16,
     pub is_flagged: bool,
+    /// Whether an agency has validated it, so that only flags apply.
+    pub is_validated: bool,
     /// Whether it is a direction at a time without wind.
     pub is_calm: bool,
 }
@@ -41,6 +43,7 @@ impl Reading<'_> {
             duration_s: 0,
             hold_s: 0,
             is_flagged: false,
+            is_validated: false,
             is_calm: false,
         }
     }

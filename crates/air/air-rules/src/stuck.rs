@@ -24,7 +24,7 @@ const HIGH_STUCK_READINGS: usize = 4;
 /// Successive readings of a pollutant that have one value.
 #[derive(Debug, Clone, Copy)]
 pub struct EqualReadings {
-    /// The value, in multiples of the highest that clean air can repeat for days. For particles, that is 1 µg/m³.
+    /// The absolute value, in multiples of the highest that clean air can repeat for days.
     pub level: f64,
     /// The hours from the first reading to the last, including both.
     pub span_hours: i64,

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use overlay_air_rules::checks::SATURATED;
 use overlay_core::declaration::HOLD_COLUMN;
 
 use crate::instrument::{Binding, Instrument};
@@ -114,7 +115,7 @@ impl Readings<'_> {
                     has_column = true;
                     values.insert(instrument.column_of(binding), value);
                     if let Some(other) = rule.and_then(|rule| channel_over_limit(number, rule, entries, instrument)) {
-                        values.insert(instrument.column_of(other), value);
+                        values.insert(instrument.column_of(other), SATURATED);
                     }
                 }
             }
@@ -190,8 +191,8 @@ impl Readings<'_> {
 }
 
 /// Returns the channel that the device has probably omitted for exceeding its limit, given the `number` of the other.
-/// It then gets that number too, or the views would discard the thickest smoke. From half of the limit, a channel would
-/// pass their comparison with one at the limit.
+/// It is stored as [`SATURATED`], so that the other counts alone: the views would discard the thickest smoke if it were
+/// missing, and a copy would escape a flag. From half of the limit, a channel would agree with one at the limit.
 fn channel_over_limit<'a>(
     number: f64,
     rule: &Rule,

@@ -205,9 +205,11 @@ impl Instrument {
         self.bindings.values().any(|binding| !POSITION_COLUMNS.contains(&binding.column.as_str()))
     }
 
-    /// Returns the full name of a binding's column. A channel has its own once the other one has been seen.
+    /// Returns the full name of a binding's column. Channel A has its own only once B has been seen, because many
+    /// models lack B.
     pub(crate) fn column_of(&self, binding: &Binding) -> String {
-        let is_paired = self.bindings.values().filter(|other| other.column == binding.column).count() > 1;
+        let is_paired =
+            self.bindings.values().any(|other| other.column == binding.column && other.channel == Channel::B);
         format!("{}{}", binding.column, if is_paired { binding.channel.suffix() } else { "" })
     }
 

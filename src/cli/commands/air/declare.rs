@@ -78,7 +78,7 @@ pub struct DeclareArgs {
     /// Correct PM2.5 from PurpleAir or AirGradient sensors as EPA does; it needs a value for the humidity
     #[arg(long = "correction", value_name = "[VALUE=]epa", requires = "values")]
     corrections: Vec<String>,
-    /// An agency has checked the readings, so only flags remove any
+    /// An agency has validated the readings, so only flags remove any
     #[arg(long, requires = "values", conflicts_with_all = ["ranges", "error_values", "corrections"])]
     checked: bool,
     /// The rules for the index, days and limits, as in `overlay network`: us, eu, eu-2030, uk, canada, india or who

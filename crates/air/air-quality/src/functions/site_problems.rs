@@ -25,7 +25,7 @@ const NAME: &str = "site_problems";
 const SITE: &str = "at_s began_s seen_s network_seen_s interval_s parameters is_ambient";
 const DAY: &str = "age parameter unit is_agency first_s last_s reported expected hourly_readings complete \
     without_humidity stuck out_of_range disagreeing newly_faulty newly_stuck first_fault_s faulty_raw faulty_a faulty_b \
-    a b last_b_s first_lone_s lone_a assumed_humidity one_channel unconfirmed first_unconfirmed_s unconfirmed_raw";
+    a b last_pair_s first_lone_s lone_a lone_b assumed_humidity one_channel unconfirmed first_unconfirmed_s unconfirmed_raw";
 const COMPARED_DAY: &str = "age neighbours pm_blocks pm their_pm their_low their_high calibrated their_calibrated \
     pm_range their_pm_range correlation temperature_blocks temperature_range their_temperature_range humidity_blocks \
     humidity_range their_humidity_range humidity";

@@ -10,7 +10,7 @@ use crate::operations::report::Report;
 const STATUSES: [(&str, &str); 11] = [
     ("ok", "Used: the hour passed all checks."),
     ("extrapolated", "Used, but outside the range in which the sensor was calibrated."),
-    ("one channel", "Used: the sensor's two channels differed, and its neighbours confirmed one."),
+    ("one channel", "Used: one of the sensor's two channels failed, and the other counted alone."),
     ("flagged", "Excluded by the operator."),
     ("out of range", "Excluded: the readings were impossible, or a code for an error."),
     ("incomplete", "Excluded: fewer than 75% of the hour's readings arrived."),

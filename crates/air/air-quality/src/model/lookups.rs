@@ -60,8 +60,14 @@ struct Scope {
 impl Scope {
     fn applies_to(&self, parameter: Option<&str>, channels: [Option<&str>; 2]) -> bool {
         (self.parameter.is_none() || self.parameter.as_deref() == parameter)
-            && (self.channel.is_none() || channels.contains(&self.channel.as_deref()))
+            && self.channel.as_deref().is_none_or(|channel| covers_channel(channel, channels))
     }
+}
+
+/// Returns whether a rule for `channel` covers a series. A device stores channel A without its suffix until it has sent B.
+pub fn covers_channel(channel: &str, [monitor, variant]: [Option<&str>; 2]) -> bool {
+    let is_lone_a = variant.is_some() && channel.strip_suffix("_a") == variant;
+    monitor == Some(channel) || variant == Some(channel) || is_lone_a
 }
 
 impl FlagRules {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use overlay_air_rules::names::parameter_name;
-use overlay_air_rules::source::is_agency;
+use overlay_air_rules::source::{is_agency, is_validated};
 use overlay_core::api::sql_state::SqlError;
 use overlay_core::declaration::Term;
 use overlay_core::jurisdiction::Jurisdiction;
@@ -102,6 +102,14 @@ impl Member<'_> {
     pub fn has_only_references(&self) -> bool {
         match self.layout.source {
             Source::Column(column) => !self.may_have(column, |source| !is_agency(source)),
+            Source::Named { .. } => self.layout.is_reference,
+        }
+    }
+
+    /// Returns whether it is known without reading the table that an agency has validated all its readings.
+    pub fn is_validated(&self) -> bool {
+        match self.layout.source {
+            Source::Column(column) => !self.may_have(column, |source| !is_validated(source, None)),
             Source::Named { .. } => self.layout.is_reference,
         }
     }

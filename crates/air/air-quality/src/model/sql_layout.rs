@@ -271,7 +271,8 @@ pub(crate) fn is_flagged(rules: &str, schema: &TableSchema) -> String {
     let mut is_channel = "";
     if schema.columns.iter().any(|column| column.name == flags::CHANNEL) {
         channel = format!(r#", {}::text AS "flag channel""#, flags::CHANNEL);
-        is_channel = r#"AND ("flag channel" IS NULL OR "flag channel" = reading.monitor_id OR "flag channel" = reading.variant)"#;
+        is_channel = r#"AND ("flag channel" IS NULL OR "flag channel" = reading.monitor_id OR "flag channel" = reading.variant
+            OR "flag channel" = reading.variant::text || '_a')"#;
     }
     let mut only_exclusions = String::new();
     if schema.columns.iter().any(|column| column.name == flags::ACTION) {

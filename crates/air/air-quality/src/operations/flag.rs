@@ -16,6 +16,7 @@ use super::cluster::Cluster;
 use super::error::{OperationError, Result};
 use super::site;
 use super::tables::{SupportingTable, Tables};
+use crate::model::lookups::covers_channel;
 use crate::model::sql_layout::is_in_range;
 
 /// The action of a row that notes a repair. Its range is empty, so it excludes no reading.
@@ -264,10 +265,10 @@ impl Rule {
         }
         if let Some(channel) = self.channel.clone() {
             let known = BTreeSet::from_iter(found.iter().flat_map(Series::channels).cloned());
-            if !known.contains(&channel) {
+            found.retain(|series| covers_channel(&channel, [series.monitor_id.as_deref(), series.variant.as_deref()]));
+            if found.is_empty() {
                 return Err(OperationError::UnknownChannel { site, channel, known: Vec::from_iter(known) });
             }
-            found.retain(|series| series.channels().any(|name| *name == channel));
         }
         Ok(found)
     }

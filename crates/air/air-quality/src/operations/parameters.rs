@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use overlay_air_rules::DAY_S;
 use overlay_air_rules::kind::Kind;
-use overlay_air_rules::source::is_agency;
+use overlay_air_rules::source::is_validated;
 use overlay_air_rules::units::{KnownUnit, convert_unit};
 use overlay_core::quote::{identifier, literal};
 use overlay_core::supporting::CALIBRATIONS;
@@ -286,9 +286,9 @@ fn describe(sql: &SqlLayout<'_>, group: &[Labels]) -> Parameter {
         index: Some(format!("{index}::float8")),
         ..scan.clone()
     });
-    let is_reference = layout.is_reference || group.iter().all(|labels| is_agency(&labels.source));
+    let is_unchecked = layout.is_reference || group.iter().all(|labels| is_validated(&labels.source, None));
     Parameter {
-        is_final: is_reference && Kind::of(&labels.name, &labels.unit) == Kind::Concentration,
+        is_final: is_unchecked && Kind::of(&labels.name, &labels.unit) == Kind::Concentration,
         published,
         ..Parameter::new(labels, scan, group.iter().all(|labels| labels.duration_s >= DAY_S))
     }

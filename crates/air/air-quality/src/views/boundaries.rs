@@ -151,9 +151,9 @@ impl ScanBoundaries {
             let value = &self.values[index];
             let limits = Limits::new(parameter, unit, &value.checks, None, false);
             let of_column = all.values.entry(value.column).or_default();
-            // A reference has no declared limits, but its humidity must still be possible.
-            let default = Limits::new(parameter, unit, &Checks::default(), None, false);
-            for range in limits.decisive_ranges().into_iter().chain(default.decisive_ranges()) {
+            // The table may also have monitors, which have no declared limits.
+            let of_monitor = Limits::new(parameter, unit, &Checks::default(), None, true);
+            for range in limits.decisive_ranges().into_iter().chain(of_monitor.decisive_ranges()) {
                 of_column.separate(*range.start(), *range.end());
             }
             if matches!(limits.rules.kind, Kind::Amount | Kind::Level) {

@@ -310,6 +310,17 @@ impl<'a> Outcome<'a> {
             return Outcome { status, channels, flagged, ..Outcome::alone(other) };
         }
         let limits = &first.series.limits;
+        for (channel, other) in [(first, b), (second, a)] {
+            if limits.outlives(channel.period, other) {
+                return Outcome {
+                    is_pair: true,
+                    status: Status::OneChannel,
+                    channels,
+                    flagged,
+                    ..Outcome::alone(channel)
+                };
+            }
+        }
         let status = limits.check_channels(a, b);
         let mean = limits.rules.kind.average_of_pair([a.mean, b.mean]);
         let value = if status == Status::Ok { mean } else { None };
@@ -457,7 +468,7 @@ pub fn check_series<'a>(
                     .collect()
             }
         };
-        if series.channel == Some(Channel::B) {
+        if series.may_be_absent() {
             remove_absent_channel(&mut periods, readings);
         }
         all.push((series, periods));

@@ -220,7 +220,7 @@ static ANNUAL: LazyLock<TableSchema> = LazyLock::new(|| {
         field("limit_name", dictionary_type(), "name of the limit"),
         field("limit_source", dictionary_type(), "document that sets the limit"),
         field("jurisdiction", dictionary_type(), "the rules that were applied"),
-        field("indicative", DataType::Boolean, "whether the readings are a sensor's, which no agency has checked"),
+        field("indicative", DataType::Boolean, "whether the readings are a sensor's, not an agency's"),
     ];
     schema([copied(&SERIES[..4]), computed, copied(&SITE)].concat())
 });
@@ -334,7 +334,7 @@ fn daily(table: &QueryTable, tables: &QueryTables, arguments: &ViewArguments) ->
     let reducer = |reader| Arc::new(CheckedDays { reader, daily }) as Arc<dyn Reducer>;
     let parts = match &network.members[..] {
         // Without checks, calibrations and overlaps, each series can be read and computed by itself, which is faster.
-        [only] if only.has_only_references() && network.calibrations.is_none() => {
+        [only] if only.is_validated() && network.calibrations.is_none() => {
             plans.by_series(Arc::new(daily.with_interval(only.layout.interval_s)), &reducer, 0)
         }
         _ => plans.by_site(&reducer, 0),
@@ -401,7 +401,7 @@ fn checked_columns(utc_role: ColumnRole) -> Vec<ColumnDef> {
         field("channel_a", DataType::Float64, "raw mean of the first channel"),
         field("channel_b", DataType::Float64, "raw mean of the second channel"),
         field("humidity", DataType::Float64, "mean relative humidity, if value or baseline needs it"),
-        field("is_agency", DataType::Boolean, "whether an agency has checked the readings, so that only flags apply"),
+        field("is_agency", DataType::Boolean, "whether the readings are from an agency's monitor"),
         field("make", dictionary_type(), "the group of sensors that can share a calibration; null for an agency"),
         field("value_low", DataType::Float64, "lower end of the 90% interval of value; null if the error is unknown"),
         field("value_high", DataType::Float64, "upper end of that interval"),

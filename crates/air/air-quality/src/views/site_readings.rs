@@ -13,7 +13,7 @@ use overlay_air_rules::HOUR_S;
 use overlay_air_rules::checks::{Limits, is_particles, mark_calm_directions};
 use overlay_air_rules::kind::{Kind, WIND_SPEEDS};
 use overlay_air_rules::reading::Reading;
-use overlay_air_rules::source::is_agency;
+use overlay_air_rules::source::{is_agency, is_validated};
 use overlay_air_rules::units::KnownUnit;
 use overlay_core::declaration::Checks;
 use overlay_core::lengths::to_u32;
@@ -69,7 +69,7 @@ pub struct TableReader {
     /// The readings that each row has, in order of preference.
     pub inputs: Vec<Input>,
     pub interval_s: Option<u32>,
-    /// Whether all rows are an agency's, whatever their source.
+    /// Whether an agency has validated all rows, whatever their source.
     pub is_reference: bool,
     /// Whether the source of a row is a preset, which implies the properties of its instruments.
     pub has_presets: bool,
@@ -280,18 +280,18 @@ impl TableReader {
         let is_complete = values.iter().fold(true, |all, value| all & value.is_finite());
         let segments = input.segments.as_ref().map(|segments| segments.bind(arguments));
         let mut dictionaries = Vec::new();
-        for label in [&self.source, &self.monitor, &input.parameter, &input.unit, &input.variant] {
+        for label in [&self.source, &self.monitor, &input.parameter, &input.unit, &input.variant, &self.flag] {
             if let Label::Argument(index) = label {
                 dictionaries.push(arguments[*index].as_dictionary::<Int32Type>());
             }
         }
         // Rows are matched by their dictionary keys. Strings are compared only for new keys, which may repeat a string.
-        let mut by_keys = HashMap::<[u32; 5], usize>::default();
+        let mut by_keys = HashMap::<[u32; 6], (usize, bool)>::default();
         let mut by_labels = HashMap::<Labels<'a>, usize>::default();
         let mut next = rows.start;
         while next < rows.end {
             let first = next;
-            let mut keys = [0_u32; 5];
+            let mut keys = [0_u32; 6];
             for (key, dictionary) in keys.iter_mut().zip(&dictionaries) {
                 *key = key_of(dictionary, first);
             }
@@ -305,18 +305,20 @@ impl TableReader {
             };
             next = (first + 1..rows.end).find(ends_run).unwrap_or(rows.end);
 
-            let index = match by_keys.get(&keys).copied() {
-                Some(index) if !is_daily => index,
+            let (index, is_validated) = match by_keys.get(&keys).copied() {
+                Some(known) if !is_daily => known,
                 _ => {
                     let Some(labels) = self.labels(input, arguments, first, duration_s) else { continue };
                     let index = *by_labels.entry(labels).or_insert(all.len());
                     if index == all.len() {
                         all.push(self.new_series(table, input, labels));
                     }
+                    let flag = self.flag.get(arguments, first);
+                    let found = (index, self.is_reference || (self.has_presets && is_validated(labels.source, flag)));
                     if !is_daily {
-                        by_keys.insert(keys, index);
+                        by_keys.insert(keys, found);
                     }
-                    index
+                    found
                 }
             };
             let series = &mut all[index];
@@ -328,6 +330,7 @@ impl TableReader {
                         duration_s,
                         hold_s: holds.map_or(0, |holds| if holds.is_valid(row) { holds.value(row) } else { 0 }),
                         is_flagged: has_flags && flags.value(row),
+                        is_validated,
                         ..Reading::new(*utc, if value.is_finite() { *value } else { f64::NAN })
                     };
                     match &segments {
@@ -371,10 +374,10 @@ impl TableReader {
 
     fn new_series<'a>(&self, table: usize, input: &Input, labels: Labels<'a>) -> Series<'a> {
         let Labels { source, monitor, parameter, unit, variant, .. } = labels;
-        let is_checked = self.is_reference || (self.has_presets && is_agency(source));
+        let is_monitor = self.is_reference || (self.has_presets && is_agency(source));
         let limits = match input.limits.get() {
             Some(limits) => limits.clone(),
-            None => Limits::new(parameter, unit.unwrap_or_default(), &input.checks, self.interval_s, is_checked),
+            None => Limits::new(parameter, unit.unwrap_or_default(), &input.checks, self.interval_s, is_monitor),
         };
         if !self.has_presets && matches!((&input.parameter, &input.unit), (Label::Constant(_), Label::Constant(_))) {
             input.limits.get_or_init(|| limits.clone());
@@ -390,7 +393,7 @@ impl TableReader {
             make: String::new(),
             readings: Vec::new(),
         };
-        if is_checked {
+        if is_monitor {
             return series;
         }
         series.make = makes::name(source, if self.has_presets { variant } else { Some(input.column.as_str()) });
@@ -437,6 +440,11 @@ impl<'a> Series<'a> {
 
     pub fn has_same_source(&self, other: &Series<'_>) -> bool {
         self.table == other.table && self.labels.source == other.labels.source
+    }
+
+    /// Returns whether this is a channel that the instrument may lack. Every PurpleAir sensor has channel A.
+    pub fn may_be_absent(&self) -> bool {
+        self.channel == Some(Channel::B) || (self.channel.is_some() && self.labels.source != PURPLEAIR)
     }
 
     /// Converts the readings and their limits to the unit `to`, unless theirs is unknown or measures something else.

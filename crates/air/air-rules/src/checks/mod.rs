@@ -5,14 +5,15 @@
 //! A new check also belongs in the oracle `tests/air_quality/checks.py`, and in [`Limits::decisive_ranges`] if it tests
 //! single values.
 
-mod gases;
+mod defaults;
 
 use std::num::NonZeroUsize;
 use std::ops::{Range, RangeInclusive};
 
 use overlay_core::declaration::Checks;
 
-use self::gases::GasLimits;
+use self::defaults::Defaults;
+pub use self::defaults::SATURATED;
 use crate::HOUR_S;
 use crate::cadence::{Cadence, GAP_MAX_S, Spacing, find_gaps, readings_per_hour};
 use crate::daily::Rules;
@@ -29,13 +30,8 @@ pub const HUMIDITY: &str = "RHUM";
 /// The possible values of relative humidity, in percent.
 pub const HUMIDITY_RANGE: RangeInclusive<f64> = 0.0..=100.0;
 
-/// The highest valid concentration of a particle sensor in µg/m³, as in the R package AirSensor.
-const PARTICLES_MAX: f64 = 2000.0;
-/// The µg/m³ up to which particles are never stuck. Sensors send whole numbers, so clean air can be 0 or 1 for days.
-const PARTICLES_STUCK_FLOOR: f64 = 1.0;
-/// The values that a failed SDS011 sends for PM2.5 and PM10.
-const PARTICLE_ERROR_VALUES: [f64; 2] = [999.9, 1999.9];
-
+/// A dead or blocked channel reads up to this many µg/m³. It resembles clean air while the other sees smoke.
+pub(crate) const DEAD_CHANNEL_MAX: f32 = 1.0;
 /// Two channels disagree if they differ by more than both of these: µg/m³, and a fraction of their mean (Barkjohn et
 /// al., 2022, as in EPA's tool ASNAT).
 const CHANNEL_DIFFERENCE_MAX: f64 = 5.0;
@@ -59,7 +55,7 @@ pub enum Status {
     NoHumidity,
     /// There was no wind, so it had no direction.
     Calm,
-    /// The channels disagree, and the value is that of the one which the neighbours confirm.
+    /// The value is that of one channel, because the other has failed, or the neighbours confirm only this one.
     OneChannel,
     Extrapolated,
     Ok,
@@ -131,7 +127,7 @@ pub struct Period {
 #[derive(Debug, Clone)]
 pub struct Limits {
     pub rules: Rules,
-    /// Whether only flags apply.
+    /// Whether the instrument is an agency's monitor.
     pub is_agency: bool,
     /// The size of the unit in µg/m³, if the series is of particles by mass.
     pub micrograms: Option<f64>,
@@ -147,27 +143,16 @@ impl Limits {
     /// Combines the declared `checks` and interval with the defaults for a parameter and unit.
     pub fn new(parameter: &str, unit: &str, checks: &Checks, interval_s: Option<u32>, is_agency: bool) -> Limits {
         let micrograms = particle_micrograms(parameter, unit);
-        let gas = GasLimits::of(parameter, unit);
-        let stuck_floor = match &gas {
-            Some(gas) => Some(gas.stuck_floor),
-            None => micrograms.map(|size| PARTICLES_STUCK_FLOOR / size),
-        };
-        let mut range = match (checks.range, micrograms) {
-            (Some([low, high]), _) => low.0..=high.0,
-            (None, Some(size)) => 0.0..=PARTICLES_MAX / size,
-            (None, None) => gas.map_or(f64::MIN..=f64::MAX, |gas| gas.range),
-        };
+        let Defaults { mut range, stuck_floor, mut error_values } =
+            Defaults::of(parameter, unit, micrograms, is_agency);
+        if let Some([low, high]) = checks.range {
+            range = low.0..=high.0;
+        }
         if parameter == HUMIDITY {
             range = range.start().max(*HUMIDITY_RANGE.start())..=range.end().min(*HUMIDITY_RANGE.end());
         }
-        let mut error_values: Vec<f64> = checks.error_values.iter().map(|value| value.0).collect();
-        if micrograms == Some(1.0) {
-            error_values.extend(PARTICLE_ERROR_VALUES);
-        }
-        if is_agency {
-            range = f64::MIN..=f64::MAX;
-            error_values.clear();
-        }
+        error_values.extend(checks.error_values.iter().map(|value| value.0));
+        error_values.retain(|error| range.contains(error));
         Limits {
             rules: Rules::new(parameter, unit),
             is_agency,
@@ -202,9 +187,11 @@ impl Limits {
     #[inline]
     pub fn accepts(&self, reading: &Reading<'_>) -> bool {
         let single = reading.value as f32;
-        !reading.is_flagged
-            && self.range.contains(&reading.value)
-            && self.error_values.iter().all(|error| *error as f32 != single)
+        let is_possible =
+            self.range.contains(&reading.value) && self.error_values.iter().all(|error| *error as f32 != single);
+        // Validated files have codes for a variable wind, which averaging would turn into directions.
+        let is_exempt = || reading.is_validated && reading.has_value() && self.rules.kind != Kind::Direction;
+        !reading.is_flagged && (is_possible || is_exempt())
     }
 
     /// Finds the interval in each hour of a series. `readings` are in time order, and each window comes with its part of them.
@@ -355,7 +342,8 @@ impl Limits {
         spacing: Option<Spacing>,
         accepts: impl Fn(&Reading<'_>) -> bool,
     ) -> Period {
-        let full = if self.is_agency { 1 } else { expected.unwrap_or(1) };
+        let is_validated = readings.iter().any(|reading| reading.is_validated);
+        let full = if is_validated { 1 } else { expected.unwrap_or(1) };
         let required = (3 * full).div_ceil(4);
         let mut passed = 0;
         let mut rejected = 0;
@@ -399,7 +387,8 @@ impl Limits {
         };
 
         let mut constant = None;
-        if self.stuck_floor.is_some() && !accepted.clone().any(|reading| reading.varies) && !self.varies(readings) {
+        let can_be_stuck = self.stuck_floor.is_some() && !is_validated;
+        if can_be_stuck && !accepted.clone().any(|reading| reading.varies) && !self.varies(readings) {
             let minutes = if passed > 1 { count_spaced(&times(accepted.clone()), 60) } else { passed };
             constant = accepted.clone().next().map(|first| first.value).zip(NonZeroUsize::new(minutes));
         }
@@ -425,6 +414,16 @@ impl Limits {
         }
     }
 
+    /// Returns whether `channel` counts alone, because it has passed its own checks and the `other` has failed them.
+    #[inline]
+    pub fn outlives(&self, channel: &Period, other: &Period) -> bool {
+        if channel.status != Status::Ok || !matches!(other.status, Status::OutOfRange | Status::Stuck) {
+            return false;
+        }
+        // The other may only be saturated by smoke that a dead channel misses.
+        self.micrograms.zip(channel.mean).is_none_or(|(size, mean)| size * mean > f64::from(DEAD_CHANNEL_MAX))
+    }
+
     /// Returns the declared interval, or else the longest duration of `readings`, unless they are instants.
     fn stated_interval_s(&self, readings: &[Reading<'_>]) -> Option<f64> {
         let seconds = self.interval_s.or_else(|| readings.iter().map(|reading| reading.duration_s).max())?;
@@ -440,10 +439,7 @@ impl Limits {
 
     fn is_stuck(&self, hour: &Period, earlier: &[Period]) -> bool {
         let (Some((value, readings)), Some(floor)) = (hour.constant, self.stuck_floor) else { return false };
-        if self.is_agency {
-            return false;
-        }
-        let mut equal = EqualReadings { level: value / floor, span_hours: 1, hours: 1, readings: readings.get() };
+        let mut equal = EqualReadings { level: value.abs() / floor, span_hours: 1, hours: 1, readings: readings.get() };
         for other in earlier.iter().rev().filter(|other| other.mean.is_some()) {
             let age_s = hour.window.start - other.window.start;
             let Some((other_value, other_readings)) = other.constant else { return false };
@@ -467,7 +463,7 @@ fn since_outage<'a>(earlier: &'a [Reading<'a>], next: &Reading<'_>) -> &'a [Read
     &earlier[earlier.partition_point(|reading| reading.utc < oldest)..]
 }
 
-/// Removes the `periods` of a second channel in which the instrument counts as having only one: those without a value
+/// Removes the `periods` of a channel in which the instrument counts as having only the other: those without a value
 /// among `readings`, either in them or in the [`LOOK_BACK_S`] before them.
 pub fn remove_absent_channel(periods: &mut Vec<Period>, readings: &[Reading<'_>]) {
     let mut times = readings.iter().filter(|reading| reading.has_value()).map(|reading| reading.utc).peekable();

@@ -6,6 +6,14 @@ fn limits(parameter: &str) -> Limits {
     Limits::new(parameter, "UG/M3", &Checks::default(), None, false)
 }
 
+fn monitor(parameter: &str) -> Limits {
+    Limits::new(parameter, "UG/M3", &Checks::default(), None, true)
+}
+
+fn validated(readings: Vec<Reading<'static>>) -> Vec<Reading<'static>> {
+    readings.into_iter().map(|reading| Reading { is_validated: true, ..reading }).collect()
+}
+
 fn reading(utc: i64, value: f64) -> Reading<'static> {
     Reading::new(utc, value)
 }
@@ -194,16 +202,81 @@ fn ranges_belong_to_the_kind_of_sensor() {
     let checks =
         Checks { range: Some([Number(-5.0), Number(5000.0)]), error_values: vec![Number(85.0)], ..Checks::default() };
     let declared = Limits::new("PM2.5", "UG/M3", &checks, None, false);
-    let cases: [(Limits, &[f64], &[f64]); 5] = [
+    let cases: [(Limits, &[f64], &[f64]); 7] = [
         (limits("PM2.5"), &[0.0, 999.8, 2000.0], &[-1.0, 999.9, f64::from(999.9_f32), 1999.9, 2000.1]),
         (limits("NO2"), &[-900.0, -53.0, 999.9, 9000.0], &[f64::NAN, -901.0, 9001.0]),
         (limits("RHUM"), &[0.0, 100.0], &[-1.0, 255.0]),
         (declared, &[-5.0, 5000.0], &[85.0, 999.9, 5001.0]),
-        (Limits::new("PM2.5", "UG/M3", &checks, None, true), &[-9.0, 85.0, 999.9, 6000.0], &[]),
+        (monitor("PM2.5"), &[-24.9, 985.0, 5863.0], &[-99.0, 999.9, 9999.0, 10_000.0]),
+        (monitor("PM10"), &[-68.0, 15_000.0], &[-99.0, 9999.0, 10_000.0, 99_999.0]),
+        (monitor("SO2"), &[-9.0, 2000.0], &[-99.0, 2e16]),
     ];
     for (limits, accepted, rejected) in cases {
         assert!(accepted.iter().all(|value| limits.accepts(&reading(0, *value))), "{limits:?}");
         assert!(!rejected.iter().any(|value| limits.accepts(&reading(0, *value))), "{limits:?}");
+    }
+}
+
+#[test]
+fn every_quantity_has_a_possible_range() {
+    for (parameter, unit, accepted, rejected) in [
+        ("TEMP", "C", [-89.2, 56.7], [-3276.0, 85.0]),
+        ("TEMP", "F", [-128.6, 134.0], [-5860.0, 185.0]),
+        ("TEMP", "", [-128.6, 329.9], [-999.0, 999.0]),
+        ("BARPR", "PA", [33_700.0, 108_400.0], [1013.0, 999_999.0]),
+        ("WS", "KNOTS", [0.0, 220.0], [-1.0, 999.0]),
+        ("RWD", "", [0.0, 360.0], [-1.0, 990.0]),
+        ("SRAD", "WATTS/M2", [-5.0, 1400.0], [-99.0, 9999.0]),
+        ("PRECIP", "IN", [0.0, 71.8], [-0.1, 99.0]),
+        ("PRECIP", "MM/H", [0.0, 305.0], [-0.1, 9999.0]),
+        ("PRECIP_TOTAL", "MM", [0.0, 1e5], [-1.0, 2e16]),
+        ("NOISE", "DBA", [20.0, 130.0], [-1.0, 65_535.0]),
+        ("CO2", "PPM", [400.0, 5000.0], [0.0, 65_535.0]),
+        ("CO2", "MG/M3", [720.0, 9000.0], [-999.0, 2e16]),
+        ("NH3", "UG/M3", [-5.0, 2000.0], [-999.0, 65_535.0]),
+        ("BC", "NG/M3", [-500.0, 1e5], [-1e7, 2e16]),
+        ("GUST", "M/S", [0.0, 113.0], [-999.0, 999.0]),
+        ("DEWPOINT", "C", [-60.0, 35.0], [-999.0, 9999.0]),
+    ] {
+        let limits = Limits::new(parameter, unit, &Checks::default(), None, false);
+        let found = [accepted, rejected].map(|values| values.map(|value| limits.accepts(&reading(0, value))));
+        assert_eq!(found, [[true; 2], [false; 2]], "{parameter} in {unit}");
+    }
+}
+
+#[test]
+fn a_monitor_is_checked_unless_its_readings_are_validated() {
+    let quarters = Limits::new("PM2.5", "UG/M3", &Checks::default(), Some(900), true);
+    for (limits, readings, status) in [
+        (monitor("PM2.5"), constant(0..24, 3600, 985.0), Status::Stuck),
+        (monitor("PM2.5"), constant(0..24, 3600, -15.0), Status::Stuck),
+        (monitor("PM2.5"), constant(0..23, 3600, 985.0), Status::Ok),
+        (monitor("PM2.5"), constant(0..62, 3600, 2.0), Status::Ok),
+        // An hourly value is repeated in each quarter, and real smoke can have three equal hours.
+        (monitor("PM2.5"), constant(0..3, 900, 123.0), Status::Ok),
+        (monitor("PM2.5"), constant(0..1, 3600, 10_000.0), Status::OutOfRange),
+        (quarters, constant(0..1, 1800, 9.0), Status::Incomplete),
+    ] {
+        assert_eq!(last_status(&limits, &readings), status, "{:?}", readings[0]);
+        assert_eq!(last_status(&limits, &validated(readings)), Status::Ok, "{status:?}");
+    }
+    assert_eq!(last_status(&monitor("PM2.5"), &validated(constant(0..1, 3600, f64::NAN))), Status::Incomplete);
+    assert_eq!(last_status(&monitor("WD"), &validated(constant(0..1, 3600, 990.0))), Status::OutOfRange);
+}
+
+#[test]
+fn a_channel_outlives_a_failed_one_unless_it_may_be_dead() {
+    let limits = limits("PM2.5");
+    for (own, other, expected) in [
+        (120.0, 3330.0, true),
+        (1.1, -1.0, true),
+        (1.0, 3330.0, false),
+        (3000.0, 3330.0, false),
+        (120.0, 1700.0, false),
+        (120.0, f64::NAN, false),
+    ] {
+        let [a, b] = [own, other].map(|value| check(&limits, &[reading(0, value)])[0]);
+        assert_eq!(limits.outlives(&a, &b), expected, "{own} {other}");
     }
 }
 
@@ -240,8 +313,6 @@ fn only_pollutants_that_cannot_be_real_are_stuck() {
     let mut readings = constant(0..30, 120, 7.0);
     readings[6 * 30].value = 8.0;
     assert_eq!(last_status(&limits("PM2.5"), &readings), Status::Ok);
-    let agency = Limits::new("PM2.5", "UG/M3", &Checks::default(), Some(60), true);
-    assert_eq!(last_status(&agency, &constant(0..30, 600, 350.0)), Status::Ok);
 }
 
 #[test]

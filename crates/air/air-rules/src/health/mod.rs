@@ -71,7 +71,9 @@ impl Site {
             let difference = difference.take();
             if let Some(silence) = self.silence(reported_s, series.step_hours() * HOUR_S) {
                 problems.push(silence);
-            } else if !series.is_agency() {
+            } else if series.is_agency() {
+                problems.extend(series.failed_checks());
+            } else {
                 problems.extend(most_specific(series.problem(reported_s), difference));
                 missing_humidity = missing_humidity.or(series.missing_humidity());
             }

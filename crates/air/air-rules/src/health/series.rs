@@ -59,7 +59,7 @@ pub struct Day {
     pub stuck: i64,
     pub out_of_range: i64,
     pub disagreeing: i64,
-    /// Those of the disagreeing hours that have a value all the same, because the neighbours chose a channel.
+    /// Those of the disagreeing hours that have a value all the same, because one channel counts alone.
     pub one_channel: i64,
     /// The hours that the neighbours contradict, the first of them, and their mean.
     pub unconfirmed: i64,
@@ -77,11 +77,12 @@ pub struct Day {
     /// The means of the channels in the hours in which both pass the checks.
     pub a: Option<f64>,
     pub b: Option<f64>,
-    /// The last hour in which channel B had a value.
-    pub last_b_s: Option<i64>,
-    /// The first hour in which channel A counted alone, and its mean in those that have no flagged reading.
+    /// The last hour in which both channels had a value.
+    pub last_pair_s: Option<i64>,
+    /// The first hour in which a channel counted alone, and each one's mean in those that have no flagged reading.
     pub first_lone_s: Option<i64>,
     pub lone_a: Option<f64>,
+    pub lone_b: Option<f64>,
 }
 
 /// The days of one pollutant in one unit.
@@ -149,7 +150,8 @@ impl<'a> Series<'a> {
         Some(self.loss(Fault::Silent, reason, self.last_s + HOUR_S))
     }
 
-    fn failed_checks(&self) -> Option<Problem> {
+    /// Finds hours that fail the checks of their own values, unless they are few.
+    pub fn failed_checks(&self) -> Option<Problem> {
         let today = self.today()?;
         let Day { stuck, out_of_range, disagreeing, .. } = *today;
         // The check needs hours to find a stuck value, so one failure suffices.
@@ -195,19 +197,20 @@ impl<'a> Series<'a> {
         is_dead.then(|| self.disagreement(today))
     }
 
-    /// Finds a channel B that has been absent for so long that the checks no longer expect it.
+    /// Finds a channel that has been absent for so long that the checks no longer expect it.
     fn lost_channel(&self) -> Option<Problem> {
-        let a = self.today()?.lone_a?;
-        let last_b_s = self.days.iter().find_map(|day| day.last_b_s)?;
-        let lone_since_s = self.days.iter().filter_map(|day| day.first_lone_s).rfind(|time| *time > last_b_s)?;
-        // Channel A counts alone sooner only if B is flagged, so the operator knows.
-        if lone_since_s - last_b_s < LOOK_BACK_S {
+        let today = self.today()?;
+        let name = if today.lone_a.is_some() { "A" } else { today.lone_b.map(|_| "B")? };
+        let last_pair_s = self.days.iter().find_map(|day| day.last_pair_s)?;
+        let lone_since_s = self.days.iter().filter_map(|day| day.first_lone_s).rfind(|time| *time > last_pair_s)?;
+        // A channel counts alone sooner only if the other is flagged, so the operator knows.
+        if lone_since_s - last_pair_s < LOOK_BACK_S {
             return None;
         }
         let Series { parameter, unit, .. } = self;
-        let reason =
-            format!("For {parameter} in {unit}, channel A read {} and channel B nothing; A counts alone.", figure(a));
-        Some(self.doubt(Fault::ChannelsDisagree, reason, last_b_s + HOUR_S))
+        let [a, b] = [today.lone_a, today.lone_b].map(figure);
+        let reason = format!("For {parameter} in {unit}, channel A read {a} and channel B {b}; {name} counts alone.");
+        Some(self.doubt(Fault::ChannelsDisagree, reason, last_pair_s + HOUR_S))
     }
 
     fn gaps(&self) -> Option<Problem> {

@@ -149,6 +149,11 @@ fn one_pollutant_can_be_silent() {
 }
 
 #[test]
+fn a_monitor_is_listed_for_failed_checks() {
+    assert_eq!(faults(own(&[Day { is_agency: true, ..faulty(0, [0, 6, 0]) }])), [OutOfRange]);
+}
+
+#[test]
 fn failed_checks_are_listed_if_they_last_or_recur() {
     assert_eq!(own(&[Day { newly_faulty: 2, ..faulty(0, [1, 3, 1]) }]), []);
     assert_eq!(faults(own(&[Day { newly_faulty: 3, ..faulty(0, [0, 3, 0]) }])), [OutOfRange]);
@@ -192,7 +197,7 @@ fn a_dead_channel_is_named_although_its_hours_pass() {
 #[test]
 fn a_lone_channel_is_listed_only_if_the_other_was_lost_and_is_not_flagged() {
     let today = Day { first_lone_s: Some(ago(24)), lone_a: Some(8.0), ..day(0) };
-    let last_pair = Day { last_b_s: Some(ago(60)), first_lone_s: Some(ago(70)), ..day(2) };
+    let last_pair = Day { last_pair_s: Some(ago(60)), first_lone_s: Some(ago(70)), ..day(2) };
     let [unflagged, flagged] = [36, 37].map(|hours| Day { first_lone_s: Some(ago(hours)), ..day(1) });
     assert_eq!(
         text(own(&[today.clone(), unflagged.clone(), last_pair.clone()])),
@@ -200,7 +205,7 @@ fn a_lone_channel_is_listed_only_if_the_other_was_lost_and_is_not_flagged() {
     );
     assert_eq!(own(&[today.clone(), unflagged]), []);
     assert_eq!(own(&[today.clone(), flagged, last_pair.clone()]), []);
-    let repaired = Day { last_b_s: Some(ago(1)), ..today };
+    let repaired = Day { last_pair_s: Some(ago(1)), ..today };
     assert_eq!(own(&[repaired, last_pair]), []);
 }
 

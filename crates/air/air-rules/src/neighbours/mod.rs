@@ -13,6 +13,7 @@ pub use self::hour::{Hour, Level, Role};
 pub use self::witnesses::{NEIGHBOUR_KM, NEIGHBOURS_MAX, NEIGHBOURS_MIN};
 use self::witnesses::{Witness, Witnesses};
 use crate::HOUR_S;
+use crate::checks::DEAD_CHANNEL_MAX;
 pub use crate::health::POLLUTANTS as PARAMETERS;
 use crate::units::size_in_micrograms;
 
@@ -34,8 +35,6 @@ const CHANNEL_OFFSET: f32 = 5.0;
 /// A channel is chosen within the first factor of the neighbours' median, if the other is beyond the second.
 const CHANNEL_NEAR_FACTOR: f32 = 1.5;
 const CHANNEL_FAR_FACTOR: f32 = 2.0;
-/// A dead or blocked channel reads up to this many µg/m³. It resembles clean neighbours while the other sees smoke.
-const DEAD_CHANNEL_MAX: f32 = 1.0;
 
 /// The finding of the neighbours about an hour.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -98,7 +98,8 @@ fn lone_channel_keeps_its_column_unless_the_other_is_over_its_limit() {
     let mut monitor = Sender::new("airgradient");
     assert_eq!(monitor.send("channels/1/pm02=4 channels/2/pm02=6 pm02=5"), "pm25_atm_a=4 pm25_atm_b=6");
     assert_eq!(monitor.send("channels/2/pm02=499 pm02=499"), "pm25_atm_b=499");
-    assert_eq!(monitor.send("channels/2/pm02=500 pm02=500"), "pm25_atm_a=500 pm25_atm_b=500");
+    assert_eq!(monitor.send("channels/2/pm02=500 pm02=500"), "pm25_atm_a=999.9 pm25_atm_b=500");
+    assert_eq!(Sender::new("airgradient").send("channels/2/pm02=400 pm02=400"), "pm25_atm_b=400");
     let mut node = Sender::new("esphome");
     let sent = ["pm_2_5_raw=9", "pm_2_5__average_=5", "pm_2_5=4", "pm_2_5__2_=6", "pm_2_5=4"];
     assert_eq!(sent.map(|entry| node.send(entry)), ["", "", "pm25=4", "pm25_b=6", "pm25_a=4"]);

@@ -5,7 +5,8 @@ blocks AS (
   SELECT site_id::text AS member_id, (({at_s} - to_unixtime(utc)) / 3600 - 1) / 3 AS block,
     avg(uncalibrated) FILTER (WHERE parameter = 'PM2.5' AND unit = 'UG/M3') AS pm,
     avg(value) FILTER (WHERE parameter = 'PM2.5' AND unit = 'UG/M3') AS calibrated,
-    avg(CASE WHEN unit = 'F' THEN convert_unit(parameter, raw, 'F', 'C') ELSE raw END) FILTER (WHERE parameter = 'TEMP') AS temperature,
+    avg(CASE WHEN unit = 'F' THEN convert_unit(parameter, uncalibrated, 'F', 'C') ELSE uncalibrated END)
+      FILTER (WHERE parameter = 'TEMP') AS temperature,
     avg(raw) FILTER (WHERE parameter = 'RHUM' AND raw BETWEEN 0 AND 100) AS humidity
   FROM {checked}
   WHERE utc > {at} - INTERVAL '{COMPARISON_DAYS} days' - INTERVAL '1 hour' AND utc <= {at} - INTERVAL '1 hour'

@@ -9,7 +9,7 @@ hours AS (
     CASE
       WHEN {at_s} - to_unixtime(utc) < 3600 OR raw IS NULL THEN NULL
       WHEN status IN ('channels disagree', 'channel missing', 'one channel') THEN 'channels disagree'
-      -- One channel that is stuck or out of range beside a working one has failed.
+      -- One channel that is stuck or out of range has failed, even if the other is too low to count alone.
       WHEN status IN ('stuck', 'out of range') THEN
         CASE WHEN abs(channel_a - channel_b) > greatest({CLEAN_AIR}, abs(channel_a + channel_b) / 2)
           THEN 'channels disagree' ELSE status::text END
@@ -40,8 +40,9 @@ days AS (
     avg(channel_b) FILTER (WHERE fault = 'channels disagree') AS faulty_b,
     avg(channel_a) FILTER (WHERE is_sound AND channel_b IS NOT NULL) AS a,
     avg(channel_b) FILTER (WHERE is_sound AND channel_a IS NOT NULL) AS b,
-    max(start_s) FILTER (WHERE channel_b IS NOT NULL) AS last_b_s,
-    min(start_s) FILTER (WHERE is_sound AND channel_b IS NULL) AS first_lone_s,
-    avg(channel_a) FILTER (WHERE is_sound AND channel_b IS NULL AND flagged = 0) AS lone_a
+    max(start_s) FILTER (WHERE channel_a + channel_b IS NOT NULL) AS last_pair_s,
+    min(start_s) FILTER (WHERE is_sound AND channel_a + channel_b IS NULL) AS first_lone_s,
+    avg(channel_a) FILTER (WHERE is_sound AND channel_b IS NULL AND flagged = 0) AS lone_a,
+    avg(channel_b) FILTER (WHERE is_sound AND channel_a IS NULL AND flagged = 0) AS lone_b
   FROM hours GROUP BY hours.site_id, hours.parameter, hours.unit, 4
 )
