@@ -121,14 +121,14 @@ def check_parameter(site, parameter, offset_s, end=math.inf, shift_s=0):
         return
     first = site.hours("pm25_a", offset_s, end)
     second = site.hours("pm25_b", offset_s, end)
-    second_seen = 0
+    seen = [0, 0]
     for utc, a in first.items():
         b = second[utc]
-        if b.readings + b.flagged:
-            second_seen = utc
-        status, used = compare_channels(a, b) if second_seen >= utc - DAY else (a.status, [a])
-        value = mean(channel.mean for channel in used) if status == "ok" else None
-        if status == "ok" and site.calibrated_from and utc + shift_s >= site.calibrated_from:
+        seen = [utc if channel.readings + channel.flagged else last for channel, last in zip((a, b), seen)]
+        present = [channel for channel, last in zip((a, b), seen) if last >= utc - DAY] or [a]
+        status, used = compare_channels(a, b) if len(present) == 2 else (present[0].status, present)
+        value = mean(channel.mean for channel in used) if status in ("ok", "one channel") else None
+        if value is not None and site.calibrated_from and utc + shift_s >= site.calibrated_from:
             percent = humidity[utc].mean if utc in humidity else None
             value = max(0, 1 + 0.5 * value + 0.01 * (50 if percent is None else percent))
         raw = mean(channel.raw for channel in used)
