@@ -128,7 +128,7 @@ test("shows the local standard days of an air-quality table", async ({ page, ope
   // These hours end from 01:00 Pacific Standard Time, so 24 are on one day and the last is on the next.
   const rows = Array.from({ length: 25 }, (_, hour) => {
     const end = new Date(Date.UTC(2024, 8, 10, 9 + hour)).toISOString();
-    return `1,Riverside,pm25,${hour < 24 ? 9.09 : 55.5},µg/m³,${end},45,-123,true`;
+    return `1,Riverside,pm25,${hour < 24 ? 9.08 + (hour % 2) / 100 : 55.5},µg/m³,${end},45,-123,true`;
   });
   await cluster.importCsv("openaq", [
     "location_id,location_name,parameter,value,unit,datetimeUtc,latitude,longitude,isMonitor",
