@@ -5,13 +5,16 @@
     cargo build --release
     python3 benches/checked.py --directory DIR
     python3 benches/checked.py --directory DIR --sections views small --only ranking
+    python3 benches/checked.py --directory DIR --sections restart --previous PATH
 
 Sections:
 - views: `air_checked` and `air_daily` against the faster of two forms in which DuckDB computes them from the readings.
   The `exact` form has the same result. The `basic` form checks only completeness and the channels, and is not compared.
   Only Overlay compares neighbours. It is timed with them, and its result is verified without them.
-- neighbours: those views with the verdicts of neighbours and a fit for each day, against the same node without both. Then one
-  site's history on a restarted node, which has no verdicts yet, with ample memory and with 512 MiB.
+- neighbours: those views with the verdicts of neighbours and a fit for each day, against the same node without both.
+- restart: with --previous, one site's week and year with 512 MiB against that build. The node is restarted for each sample,
+  and all results are compared. Ours runs on a copy of that build's state, and gets no statement before the samples. The previous
+  build gets one, because its first statement refines the summaries.
 - plain: aggregates of the readings against the faster of DuckDB and ClickHouse, without rollups.
 - small: both kinds with 512 MiB against ample memory, in a cgroup if one can be created. The node is restarted for each
   statement. The page cache is not dropped.
@@ -56,7 +59,7 @@ from nodes import Cluster, spread, timed
 import influx
 from launcher import memory_cgroup
 
-SECTIONS = ["views", "neighbours", "plain", "small", "history", "previous", "cost"]
+SECTIONS = ["views", "neighbours", "restart", "plain", "small", "history", "previous", "cost"]
 PREVIOUS = "the previous build"
 SMALL_MIB = 512
 MONTH_DAYS = 30
@@ -130,6 +133,7 @@ class Data:
     def __init__(self, directory, arguments):
         self.directory = directory
         self.program = arguments.overlay
+        self.import_memory = arguments.import_memory
         file = directory / "network.json"
         if not file.exists():
             options = {name: getattr(arguments, name) for name in ("sensors", "days", "india")}
@@ -162,7 +166,7 @@ class Data:
         name = "previous" if previous else "node"
 
         def build(path):
-            with Node(program, path) as node:
+            with Node(program, path, OVERLAY_MEMORY=self.import_memory) as node:
                 node.import_readings(self.parquet(days))
                 for sql in self.network.rules("TIMESTAMPTZ"):
                     node.run("sql", sql)
@@ -310,17 +314,34 @@ class Benchmark:
                 node.run("sql", "DELETE FROM air_calibrations WHERE site_id IS NULL")
         print_summary("Speedup", speedups)
 
-    def run_uncached_neighbours(self):
-        name = "one site's days since the start"
-        results = []
-        print_header("Neighbours after a restart", ["first run", "later runs"])
-        for memory in ["1TiB", f"{SMALL_MIB}MiB"]:
-            with self.data.node(self.network.days, OVERLAY_MEMORY=memory).live(self.network, settle=False) as node:
-                times, result = self.measure(name, {"Overlay": node.table})
-                first_ms, *later_ms = times["Overlay"]
-                print_row(memory, [f"{first_ms:.0f}", spread(later_ms)], f"  peak {node.resident('VmHWM') >> 20} MiB")
-                results.append(result["Overlay"])
-        self.check(f"{name}, with neighbours", *results)
+    def run_restart(self):
+        with memory_cgroup(SMALL_MIB << 20) as cgroup:
+            options = {"cgroup": cgroup, "OVERLAY_MEMORY": f"{SMALL_MIB}MiB"}
+            previous = self.data.node(self.network.days, self.arguments.previous, **options)
+            copy = self.data.keep("upgraded", lambda path: shutil.copytree(previous.dir, path, dirs_exist_ok=True))
+            nodes = {"Overlay": Node(self.arguments.overlay, copy, **options), PREVIOUS: previous}
+            with nodes["Overlay"] as ours:
+                ours.wait_until_settled()
+            with previous:
+                previous.table(self.network.statement("one site's year", PREVIOUS, 0, self.arguments.seed))
+                previous.wait_until_settled()
+            print_header(f"First after a restart, {'in' if cgroup else 'no'} cgroup", nodes)
+            for name in self.select(["one site's week", "one site's year"]):
+                times = {system: [] for system in nodes}
+                cpu_times = {system: [] for system in nodes}
+                for number in range(self.arguments.rounds):
+                    sql = self.network.statement(name, "Overlay", number, self.arguments.seed)
+                    results = []
+                    for system, node in nodes.items():
+                        with node.live(self.network, settle=False):
+                            before_s = node.cpu_s()
+                            seconds, result = timed(lambda: node.table(sql))
+                            cpu_times[system].append((node.cpu_s() - before_s) * 1e3)
+                        times[system].append(seconds * 1e3)
+                        results.append(result)
+                    self.check(f"{name}, {PREVIOUS}, round {number}", *results)
+                print_times(name, times.values())
+                print_times("  the node's CPU time", cpu_times.values())
 
     def run_history(self):
         nodes = {f"{days} days": self.data.node(days) for days in (self.arguments.history_days, MONTH_DAYS)}
@@ -392,7 +413,7 @@ def print_summary(title, speedups):
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--overlay", default="target/release/overlay")
-    parser.add_argument("--previous", metavar="PATH", help="another build, for the sections `previous` and `cost`")
+    parser.add_argument("--previous", metavar="PATH", help="another build, for the sections `restart`, `previous` and `cost`")
     parser.add_argument("--directory", type=Path, help="keeps all data for later runs [default: a temporary one]")
     parser.add_argument("--sections", nargs="+", choices=SECTIONS, default=SECTIONS)
     parser.add_argument("--duckdb", nargs="+", choices=["exact", "basic"], default=["exact", "basic"], help="its forms of the views")
@@ -404,6 +425,7 @@ def main():
     network = parser.add_argument_group("the network, unless the directory has one")
     network.add_argument("--sensors", type=int, default=100)
     network.add_argument("--days", type=int, default=730)
+    network.add_argument("--import-memory", default="1TiB", help="the memory during the import, which sizes the partitions")
     network.add_argument("--india", action="store_true", help="use a time zone with half hours instead of Oregon's")
     arguments = parser.parse_args()
     sections = set(arguments.sections)
@@ -422,7 +444,8 @@ def main():
             benchmark.run_small()
         if "neighbours" in sections:
             benchmark.run_neighbours()
-            benchmark.run_uncached_neighbours()
+        if "restart" in sections and arguments.previous:
+            benchmark.run_restart()
         if "history" in sections:
             benchmark.run_history()
         if "previous" in sections and arguments.previous:
