@@ -1,7 +1,9 @@
-"""The verdicts of neighbours in the views: conditions do not change them, and their cache is never stale."""
+"""The verdicts of neighbours in the views: conditions do not change them, and their cache survives a restart but is never stale."""
 
 from datetime import UTC, datetime, timedelta
 
+import pyarrow as pa
+import pyarrow.parquet
 import pytest
 from launcher import Cluster, linked_config, wait_until
 
@@ -84,6 +86,61 @@ def test_verdicts_follow_late_rows_undo_and_flags(cluster):
     assert withheld(cluster) == []
     cluster.run("sql", "DELETE FROM air_flags WHERE site_id IN ('a', 'b')")
     assert withheld(cluster) == WITHHELD
+
+
+def has_verdicts(cluster):
+    """Returns whether a statement on one site would reduce only that site, and compare nothing first."""
+    return cluster.run("sql", "EXPLAIN SELECT value FROM air_checked WHERE site_id = 'failed'", "--format", "csv").count("SeriesExec") == 1
+
+
+def import_distant_site(cluster):
+    """Imports 524,288 earlier readings, from which a network is compared in advance."""
+    count = 1 << 19
+    first = int(START.timestamp()) - 90 * 86400
+    constants = {"sensor": "distant", "lat": 55.9, "lon": -3.2, "pm25_a": 5.0, "pm25_b": 5.0}
+    columns = {name: pa.repeat(value, count) for name, value in constants.items()}
+    times = pa.array(range(first, first + count), pa.timestamp("s", "UTC"))
+    pyarrow.parquet.write_table(pa.table({"time": times} | columns), cluster.dir / "distant.parquet")
+    cluster.run("import", "distant.parquet", "--table", "air")
+
+
+def test_large_network_has_its_verdicts_in_advance_and_after_a_restart():
+    node = Cluster(linked_config("A", replicas=1))
+    views = ["air_checked", "air_daily", "air_annual", f"air_recent(hours => 48, at => '{instant(110)}')"]
+
+    def select(view, condition="true"):
+        return sorted(rows(node, f"SELECT site_id AS id, * FROM {view} WHERE {condition}"))
+
+    with node:
+        import_sites(node, {"a": (0, 0), "b": (0, 0), "failed": (900, 900), "half": (300, 0), "moved": (900, 0)})
+        import_sites(node, {"gaps": (0, 0)}, hours=[*range(85), *range(100, HOURS)])
+        declare(node, "air")
+        node.run("site", "air", "moved", "--position", "52.5,-0.1", "--from", instant(80))
+        assert not has_verdicts(node)
+        import_distant_site(node)
+        wait_until(lambda: has_verdicts(node), 60)
+        node.run("sql", "ALTER TABLE air ADD COLUMN note TEXT")
+    [file] = node.dir.glob(".overlay/nodes/*/compared")
+    with node:
+        assert has_verdicts(node)
+        # The third neighbour falls silent, and a verdict outlasts it by three hours.
+        assert withheld(node) == list(range(WITHHELD[0], 88))
+        assert rows(node, f"SELECT max({HOUR}) FROM air_checked WHERE site_id = 'moved' AND status = 'one channel'") == ["79"]
+        selections = [("failed",), ("moved",), ("half", "gaps", "failed")]
+        kept = {(view, sites): select(view, f"site_id IN ({', '.join(map(repr, sites))})") for view in views for sites in selections}
+
+    file.write_bytes(file.read_bytes()[:-1])
+    with node:
+        whole = {view: select(view) for view in views}
+        for (view, sites), found in kept.items():
+            assert found and found == [row for row in whole[view] if row.split(",")[0] in sites], (view, sites)
+        wait_until(file.exists, 60)
+        node.run("site", "air", "a", "--status", "indoor")
+        assert withheld(node) == []
+
+        # Only the checksum remains of a removed table.
+        node.run("sql", "DROP TABLE air")
+        wait_until(lambda: file.stat().st_size == 8, 60)
 
 
 def test_verdicts_follow_the_tables_of_a_network_and_their_availability():

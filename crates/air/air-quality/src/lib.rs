@@ -26,5 +26,5 @@ mod sql_text;
 mod views;
 mod wide;
 
-pub use views::{INDEX_COLUMNS, extension, health};
+pub use views::{INDEX_COLUMNS, comparing_statements, extension, health};
 pub use wide::WideTable;

@@ -249,11 +249,12 @@ impl Node {
         self.tasks.abort_all();
         let runner = Arc::clone(&self.runner);
         // The cleanup fails only by panicking. In that case, the next start of the node removes the files.
-        let remove_files = move || {
+        let clean_up = move || {
             runner.results.clear();
             runner.operator_spill.clear();
+            runner.compared.save(i64::MAX);
         };
-        let _ = tokio::task::spawn_blocking(remove_files).await;
+        let _ = tokio::task::spawn_blocking(clean_up).await;
         self.context.membership.state_dir().remove_address();
     }
 }

@@ -50,6 +50,7 @@ use self::checked_years::{CheckedYears, period_of_year};
 use self::dependent_hours::DependentHours;
 use self::plans::{HOUR_MARGIN_S, Plans};
 use self::sites::{CLOCK_LEAD_MAX_S, Sites};
+pub use self::verdicts::comparing_statements;
 use crate::functions::scalar::{WALL_CLOCK_TYPE, instant_type};
 use crate::functions::{parse_standard, sql_extension};
 use crate::model::layout::{has_views, missing_views_message};

@@ -1,22 +1,25 @@
 //! Compares the hours of all sites by the rule of [`neighbours`], and holds the verdicts for the checked views.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, LazyLock, PoisonError, RwLock};
 
 use arrow::array::{ArrayRef, AsArray, RecordBatch};
 use arrow::datatypes::{DataType, TimestampSecondType};
-use datafusion::common::{Result, internal_err};
+use datafusion::common::Result;
 use overlay_air_rules::checks::{Status, Window};
 use overlay_air_rules::neighbours::{self, Hour, Level, Role, Scale, Verdict};
 use overlay_air_rules::site_status::SiteStatus;
 use overlay_air_rules::{DAY_S, HOUR_S};
 use overlay_core::TableSchema;
+use overlay_core::pinned_table::PinnedTable;
+use overlay_core::quote::identifier;
 use overlay_core::table::{ColumnDef, ColumnRole, Granularity, TableDefinition, dictionary_type};
-use overlay_engine::summary::ComparedDay;
+use overlay_engine::summary::{ComparedDay, push_part, take_part};
 use overlay_planner::tables::comparison::Comparer;
 
 use super::averaging::text;
 use crate::functions::scalar::{finite, instant_type};
+use crate::model::layout::Layout;
 use crate::model::lookups::FlagRules;
 
 /// The hours without a value for which a site keeps its verdict. A rolling hour may be complete although the clock hour
@@ -31,8 +34,14 @@ pub const LOOK_BACK_S: i64 = neighbours::LOOK_BACK_S + CARRIED_HOURS * HOUR_S;
 const RISE_FACTOR: f32 = 8.0;
 const RISEN_LEVEL: f32 = 55.5;
 
-/// The memory of a site in a [`Day`], apart from its names and its findings.
-const SITE_BYTES: usize = 160;
+/// The rows from which a table is compared in advance. A statement that compares a smaller one is short enough.
+const ADVANCE_ROWS_MIN: u64 = 1 << 19;
+
+/// The length of an encoded [`Finding`].
+const FINDING_BYTES: usize = 18;
+
+/// The verdicts, in the order of their codes.
+const VERDICTS: [Verdict; 4] = [Verdict::TooHigh, Verdict::TooLow, Verdict::ChannelA, Verdict::ChannelB];
 
 /// The columns of the checked hours that are compared.
 pub static COMPARED: LazyLock<TableSchema> = LazyLock::new(|| {
@@ -52,14 +61,12 @@ pub static COMPARED: LazyLock<TableSchema> = LazyLock::new(|| {
 /// The verdicts that one part of a view needs.
 #[derive(Debug)]
 pub struct Verdicts {
-    /// The days that have any.
-    days: RwLock<BTreeMap<i64, Arc<Day>>>,
+    /// The days of UTC that have any. Each has two [parts](push_part) for a site and parameter: their [`key`], and their
+    /// ascending findings.
+    days: RwLock<BTreeMap<i64, ComparedDay>>,
     /// The rules with which an operator overrules them.
     flags: Option<Arc<FlagRules>>,
 }
-
-/// The ascending findings of a day of UTC, by site and parameter.
-type Day = HashMap<(String, String), Vec<Finding>>;
 
 /// The verdict on a clock hour of a site.
 #[derive(Debug, Clone, Copy)]
@@ -72,6 +79,20 @@ pub struct Finding {
     is_carried: bool,
 }
 
+/// Returns a statement for each large network of sensors among `tables`. It compares the days whose verdicts are not cached.
+pub fn comparing_statements(tables: &[PinnedTable]) -> BTreeSet<String> {
+    let mut statements = BTreeSet::new();
+    for table in tables.iter().filter(|table| table.is_current_table() && table.rows() >= ADVANCE_ROWS_MIN) {
+        if Layout::of(&table.schema).is_some_and(|layout| !layout.is_reference) {
+            let network = table.network.as_ref().map_or(&*table.name, |network| &network.name);
+            let view = format!("{network}_checked");
+            // All sites are compared, although none is selected. `now()` keeps the statement out of the cache of results.
+            statements.insert(format!("SELECT now() FROM {} WHERE site_id = '' LIMIT 1", identifier(&view)));
+        }
+    }
+    statements
+}
+
 impl Verdicts {
     pub fn new(flags: Option<Arc<FlagRules>>) -> Verdicts {
         Verdicts { days: RwLock::default(), flags }
@@ -82,18 +103,18 @@ impl Verdicts {
     /// # Errors
     /// Fails if the flags have not been loaded.
     pub fn of(&self, site: &str, parameter: &str, first_s: i64, last_s: i64) -> Result<Vec<Finding>> {
-        let key = (site.to_owned(), parameter.to_owned());
+        let key = key(site, parameter);
         let days = self.days.read().unwrap_or_else(PoisonError::into_inner);
         let needed = days.range(first_s.div_euclid(DAY_S) - 1..=last_s.div_euclid(DAY_S));
         let mut findings = Vec::new();
-        for finding in needed.filter_map(|(_, day)| day.get(&key)).flatten() {
+        for finding in needed.filter_map(|(_, day)| find_encoded(day, &key)).flatten().filter_map(Finding::decode) {
             if let Some(flags) = &self.flags
                 && matches!(finding.verdict, Verdict::TooHigh | Verdict::TooLow)
                 && flags.is_confirmed(site, parameter, finding.start_s..finding.start_s + HOUR_S)?
             {
                 continue;
             }
-            findings.push(*finding);
+            findings.push(finding);
         }
         Ok(findings)
     }
@@ -123,34 +144,53 @@ impl Finding {
         };
         applies.then_some(self.verdict)
     }
+
+    /// Appends [`FINDING_BYTES`] bytes. A single level has NaN in place of channel B.
+    fn encode(&self, bytes: &mut Vec<u8>) {
+        let levels = match self.level {
+            Level::One(value) => [value, f32::NAN],
+            Level::Channels(channels) => channels,
+        };
+        bytes.extend([self.verdict as u8, self.is_carried.into()]);
+        bytes.extend(self.start_s.to_le_bytes());
+        bytes.extend(levels.map(f32::to_le_bytes).as_flattened());
+    }
+
+    fn decode([verdict, is_carried, rest @ ..]: &[u8; FINDING_BYTES]) -> Option<Finding> {
+        let (start, levels) = rest.split_first_chunk()?;
+        let [a, b] = [levels.first_chunk()?, levels.last_chunk()?].map(|level| f32::from_le_bytes(*level));
+        Some(Finding {
+            start_s: i64::from_le_bytes(*start),
+            verdict: *VERDICTS.get(usize::from(*verdict))?,
+            level: if b.is_nan() { Level::One(a) } else { Level::Channels([a, b]) },
+            is_carried: *is_carried != 0,
+        })
+    }
 }
 
 impl Comparer for Verdicts {
     fn compare(&self, rows: &RecordBatch, days: &[i64]) -> Result<Vec<ComparedDay>> {
-        let mut results = vec![Day::new(); days.len()];
+        let mut results = vec![Vec::new(); days.len()];
         for (parameter, sites) in read_hours(rows.columns()) {
             let (ids, mut hours): (Vec<&str>, Vec<Vec<Hour>>) = sites.into_iter().unzip();
             for of_site in &mut hours {
                 of_site.sort_by_key(|hour| hour.start_s);
             }
             for (site, verdicts) in neighbours::judge(parameter, &hours).iter().enumerate() {
-                for finding in to_findings(&hours[site], verdicts) {
-                    let Ok(day) = days.binary_search(&finding.start_s.div_euclid(DAY_S)) else { continue };
-                    results[day].entry((ids[site].to_owned(), parameter.to_owned())).or_default().push(finding);
+                let day_of = |finding: &Finding| finding.start_s.div_euclid(DAY_S);
+                for findings in to_findings(&hours[site], verdicts).chunk_by(|a, b| day_of(a) == day_of(b)) {
+                    let Ok(day) = days.binary_search(&day_of(&findings[0])) else { continue };
+                    add_findings(&mut results[day], &key(ids[site], parameter), findings);
                 }
             }
         }
-        Ok(results.into_iter().map(|day| ComparedDay { bytes: memory_bytes(&day), result: Arc::new(day) }).collect())
+        Ok(results.into_iter().map(ComparedDay::from).collect())
     }
 
-    fn accept(&self, day: i64, compared: &ComparedDay) -> Result<()> {
-        let Ok(findings) = Arc::clone(&compared.result).downcast::<Day>() else {
-            return internal_err!("the result for day {day} is from another comparison");
-        };
+    fn accept(&self, day: i64, findings: &ComparedDay) {
         if !findings.is_empty() {
-            self.days.write().unwrap_or_else(PoisonError::into_inner).insert(day, findings);
+            self.days.write().unwrap_or_else(PoisonError::into_inner).insert(day, Arc::clone(findings));
         }
-        Ok(())
     }
 }
 
@@ -213,8 +253,26 @@ fn to_findings(hours: &[Hour], verdicts: &[(i64, Verdict)]) -> Vec<Finding> {
     findings
 }
 
-fn memory_bytes(day: &Day) -> usize {
-    day.iter().map(|((site, _), findings)| SITE_BYTES + site.len() + findings.capacity() * size_of::<Finding>()).sum()
+/// Identifies the findings of a site in a day. No compared parameter has a space in its name.
+fn key(site: &str, parameter: &str) -> String {
+    format!("{parameter} {site}")
+}
+
+fn add_findings(day: &mut Vec<u8>, key: &str, findings: &[Finding]) {
+    let mut encoded = Vec::new();
+    findings.iter().for_each(|finding| finding.encode(&mut encoded));
+    push_part(day, key.as_bytes());
+    push_part(day, &encoded);
+}
+
+fn find_encoded<'a>(mut day: &'a [u8], key: &str) -> Option<&'a [[u8; FINDING_BYTES]]> {
+    loop {
+        let is_match = take_part(&mut day)? == key.as_bytes();
+        let findings = take_part(&mut day)?;
+        if is_match {
+            return Some(findings.as_chunks().0);
+        }
+    }
 }
 
 #[cfg(test)]
@@ -237,6 +295,23 @@ mod tests {
         assert_eq!(starts.map(|start| is_judged(&recovered, start)), [false, true, true, false, false, false]);
         let interrupted = findings(&[0, 5], Level::One(900.0), Verdict::TooHigh);
         assert_eq!(starts.map(|start| is_judged(&interrupted, start)), [false, true, true, false, true, false]);
+    }
+
+    #[test]
+    fn findings_of_each_site_survive_their_encoding() {
+        let levels = [Level::One(900.5), Level::One(-0.25), Level::Channels([1.5, 90.0]), Level::Channels([7.0, 0.0])];
+        let all = Vec::from_iter(levels.into_iter().zip(VERDICTS).map(|(level, it)| findings(&[0], level, it)));
+        let sites = ["a", "a b", "", "é"];
+        let mut day = Vec::new();
+        for (site, findings) in sites.iter().zip(&all) {
+            add_findings(&mut day, &key(site, "PM2.5"), findings);
+        }
+        let verdicts = Verdicts::new(None);
+        verdicts.accept(0, &day.into());
+        for (site, expected) in sites.iter().zip(&all) {
+            assert_eq!(format!("{:?}", verdicts.of(site, "PM2.5", 0, 0).unwrap()), format!("{expected:?}"));
+            assert!(verdicts.of(site, "PM10", 0, 0).unwrap().is_empty());
+        }
     }
 
     #[test]

@@ -1,9 +1,9 @@
 //! Holds the summaries that a node has used recently, and lists those whose files must be written again.
 
-use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 
+use overlay_core::lengths::to_u32;
 use overlay_core::{PartitionId, memory};
 use overlay_storage::ZONE_ROWS;
 use overlay_storage::replicas::ReplicaStore;
@@ -76,12 +76,19 @@ pub struct ComparedDayId {
     pub fingerprint: u64,
 }
 
-/// The result of comparing the series of a view on one day. Only that view knows its type.
-#[derive(Debug, Clone)]
-pub struct ComparedDay {
-    pub result: Arc<dyn Any + Send + Sync>,
-    /// The memory that `result` takes.
-    pub bytes: usize,
+/// The result of comparing the series of a view on one day. Only that view knows its encoding.
+pub type ComparedDay = Arc<[u8]>;
+
+/// Appends `part` after its length, which has four bytes. Compared days and their file consist of such parts.
+pub fn push_part(bytes: &mut Vec<u8>, part: &[u8]) {
+    bytes.extend(to_u32(part.len()).to_le_bytes());
+    bytes.extend(part);
+}
+
+/// Removes the first [part](push_part) from `bytes`. Returns `None` if they end before it does.
+pub fn take_part<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let length = bytes.split_off(..4)?.first_chunk()?;
+    bytes.split_off(..u32::from_le_bytes(*length) as usize)
 }
 
 /// The summaries of one node.
@@ -174,6 +181,17 @@ impl Summaries {
         self.compared.lock().insert(id, result);
     }
 
+    /// Counts the times that a result has been cached or found.
+    pub fn compared_uses(&self) -> u64 {
+        self.compared.lock().uses
+    }
+
+    /// Returns the results that have been cached or found since [`Summaries::compared_uses`] returned `uses`.
+    pub fn compared_since(&self, uses: u64) -> BTreeMap<ComparedDayId, ComparedDay> {
+        let cache = self.compared.lock();
+        cache.by_use.range(uses + 1..).map(|(_, id)| (*id, Arc::clone(&cache.entries[id].0))).collect()
+    }
+
     pub(super) fn get(&self, id: &BlockId) -> Option<Arc<Block>> {
         self.cache(id).lock().get(id)
     }
@@ -212,7 +230,7 @@ impl Entry for Arc<Block> {
 
 impl Entry for ComparedDay {
     fn entry_bytes(&self) -> usize {
-        ENTRY_BYTES + self.bytes
+        ENTRY_BYTES + self.len()
     }
 }
 
@@ -270,7 +288,7 @@ mod tests {
     #[test]
     fn least_recently_used_compared_day_is_evicted_at_the_limit() {
         let summaries = Summaries::default();
-        let half = ComparedDay { result: Arc::new(()), bytes: memory::scaled(COMPARED_BYTES_MAX) / 2 - ENTRY_BYTES };
+        let half = ComparedDay::from(vec![0; memory::scaled(COMPARED_BYTES_MAX) / 2 - ENTRY_BYTES]);
         let ids = [0, 1, 2].map(|fingerprint| ComparedDayId { day: 0, fingerprint });
         summaries.insert_compared_day(ids[0], half.clone());
         summaries.insert_compared_day(ids[1], half.clone());

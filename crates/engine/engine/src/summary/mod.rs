@@ -19,7 +19,7 @@ mod request;
 mod rows;
 
 pub use block::{BlockSource, ROWS_MIN, may_have_frequent_rows};
-pub use cache::{BlockId, ComparedDay, ComparedDayId, Summaries};
+pub use cache::{BlockId, ComparedDay, ComparedDayId, Summaries, push_part, take_part};
 pub(crate) use layout::{changes, ticks_of, ticks_per_second};
 pub(crate) use measures::{Columns, counts, integers};
 pub use reader::Segments;

@@ -1,8 +1,10 @@
 //! Lets a view depend on a comparison of all its series, whichever of them a statement selects.
 //!
-//! A comparison has a small result for each day of UTC, which is cached under a fingerprint of the schemas and partitions
+//! A comparison has a small result for each day of UTC, which is cached under a fingerprint of the declarations and partitions
 //! that can affect that day. Partitions are immutable, so a result never becomes stale. The other days are computed before
 //! the view, in consecutive *passes* that fit in memory.
+//!
+//! A node keeps the results when it restarts, so a fingerprint must not depend on the process.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -15,6 +17,7 @@ use datafusion::common::Result;
 use datafusion::execution::memory_pool::MemoryLimit;
 use datafusion::logical_expr::Expr;
 use overlay_core::TableSchema;
+use overlay_core::declaration::Declaration;
 use overlay_engine::exchange::leaf_reader::QueryContext;
 use overlay_engine::series::LookupTarget;
 use overlay_engine::summary::{ComparedDay, ComparedDayId};
@@ -50,7 +53,7 @@ pub struct Comparison {
     pub schema: TableSchema,
     /// Conditions on those rows. The comparer must ignore the rows that fail them, but may still get some.
     pub conditions: Vec<Expr>,
-    /// Describes everything that affects the result, other than the schemas and rows of the tables of `input`.
+    /// Describes everything that affects the result, other than the declarations and rows of the tables of `input`.
     pub identity: String,
     pub comparer: Arc<dyn Comparer>,
 }
@@ -61,7 +64,7 @@ pub trait Comparer: fmt::Debug + Send + Sync {
     fn compare(&self, rows: &RecordBatch, days: &[i64]) -> Result<Vec<ComparedDay>>;
 
     /// Receives the result for a day, before the view is computed.
-    fn accept(&self, day: i64, result: &ComparedDay) -> Result<()>;
+    fn accept(&self, day: i64, result: &ComparedDay);
 }
 
 /// Compares the rows of some days, and caches the results.
@@ -83,7 +86,7 @@ struct DayInputs {
 
 impl Comparison {
     /// Gives the comparer the cached days among the Unix `times`, and returns the passes that compute the others.
-    pub(super) fn prepare(&self, times: &Range<i64>, memory: MemoryLimit) -> Result<Vec<Pass>> {
+    pub(super) fn prepare(&self, times: &Range<i64>, memory: MemoryLimit) -> Vec<Pass> {
         let context = self.input.scans[0].table.context();
         let days = self.days(times);
         let pass_rows = pass_rows(days.values().map(|inputs| inputs.rows).sum(), memory);
@@ -92,7 +95,7 @@ impl Comparison {
         for (day, inputs) in days {
             let id = ComparedDayId { day, fingerprint: inputs.fingerprint.finish() };
             if let Some(result) = context.relay.summaries.compared_day(&id) {
-                self.comparer.accept(day, &result)?;
+                self.comparer.accept(day, &result);
             } else {
                 let pass = passes.entry(earlier_rows / pass_rows).or_insert_with(|| Pass {
                     times: day * DAY_S..(day + 1) * DAY_S,
@@ -105,7 +108,7 @@ impl Comparison {
             }
             earlier_rows += inputs.rows;
         }
-        Ok(passes.into_values().collect())
+        passes.into_values().collect()
     }
 
     /// Returns the days among the Unix `times` that some partition can affect.
@@ -138,7 +141,9 @@ impl Comparison {
         self.identity.hash(&mut hasher);
         for SeriesScan { table, .. } in &self.input.scans {
             let schema = &table.pinned().schema;
-            (schema.json(), table.may_use_summaries()).hash(&mut hasher);
+            // The ID of a partition depends on its columns. Those that were added later are NULL, and change no result.
+            schema.declaration.as_deref().map(Declaration::to_json).hash(&mut hasher);
+            table.may_use_summaries().hash(&mut hasher);
             for partition in table.pinned().partitions.iter() {
                 if partition.stats.as_ref().is_none_or(|stats| stats.time_bounds(schema).is_none()) {
                     partition.id.hash(&mut hasher);
@@ -161,7 +166,7 @@ impl LookupTarget for Pass {
         let days = Vec::from_iter(self.days.iter().map(|id| id.day));
         let is_complete = !self.context.coverage.has_gaps();
         for (id, result) in self.days.iter().zip(self.comparer.compare(rows, &days)?) {
-            self.comparer.accept(id.day, &result)?;
+            self.comparer.accept(id.day, &result);
             if is_complete {
                 self.context.relay.summaries.insert_compared_day(*id, result);
             }

@@ -491,7 +491,7 @@ impl SeriesViewProvider {
             lookups.push(Arc::clone(target));
         }
         if let Some(comparison) = &part.comparison {
-            for pass in comparison.prepare(&times, state.runtime_env().memory_pool.memory_limit())? {
+            for pass in comparison.prepare(&times, state.runtime_env().memory_pool.memory_limit()) {
                 let Some(plan) = plan_pass(comparison, &pass, state)? else { continue };
                 lookup_plans.push(plan);
                 lookups.push(Arc::new(pass) as Arc<dyn LookupTarget>);

@@ -14,6 +14,7 @@
 //! - [`core_monitor`]: estimates idle cores for admission.
 //! - [`result_cache`]: looks up and records results in the host cache.
 //! - [`host_cache`]: access to the cache shared by the processes of a host.
+//! - [`compared_file`]: keeps the comparisons of views when the node restarts.
 //! - [`memory_pressure`]: rejects and aborts statements when memory is low.
 //! - [`operator_spill`]: the files to which sorts and groupings spill.
 //! - [`log_file`]: writes a line of JSON for each ended query.
@@ -21,6 +22,7 @@
 //! - [`forwarding`]: forwards queries from other nodes to the Leader.
 //! - [`local`]: runs queries without a cluster, for `--local`.
 
+pub(crate) mod compared_file;
 pub(crate) mod core_monitor;
 pub mod coverage_check;
 pub(crate) mod direct_read;

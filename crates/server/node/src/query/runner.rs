@@ -49,6 +49,7 @@ use overlay_transport::cluster_key::ClusterKey;
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 
+use super::compared_file::ComparedFile;
 use super::core_monitor::CoreMonitor;
 use super::execution::{self, Destination, Executed};
 use super::failure::deadline_failure;
@@ -87,6 +88,7 @@ pub struct QueryRunner {
     pub operator_spill: Arc<SpillDirectory>,
     pub memory: MemoryMonitor,
     pub(crate) cache: Option<Arc<HostCache>>,
+    pub(crate) compared: ComparedFile,
     /// Executes the statements that write. It needs `billing`, so it is created later.
     pub(crate) tables: OnceLock<Arc<TableApi>>,
 }

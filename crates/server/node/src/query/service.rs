@@ -54,8 +54,10 @@ const NAME_BYTES_MAX: usize = 256;
 const CLIENT_BYTES_MAX: usize = 64;
 /// The client id of the statements that evaluate alerts.
 pub(crate) const ALERTS_CLIENT: &str = "alerts";
+/// The client id of the statements that compare sites in advance.
+pub(crate) const VERDICTS_CLIENT: &str = "verdicts";
 /// The clients that repeat their statements all day. Logging those would wear out the memory card of a small node.
-const BACKGROUND_CLIENTS: [&str; 3] = [ALERTS_CLIENT, PUBLIC_TEAM, "console"];
+const BACKGROUND_CLIENTS: [&str; 4] = [ALERTS_CLIENT, VERDICTS_CLIENT, PUBLIC_TEAM, "console"];
 
 /// The query API for clients. Cheap to clone.
 #[derive(Clone)]

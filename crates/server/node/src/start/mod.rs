@@ -35,6 +35,7 @@ use self::services::Services;
 use self::tables::Tables;
 use crate::air::service::alerts::watch::AlertWatch;
 use crate::air::service::public_list::upgrade_pages;
+use crate::air::service::verdicts::compare_in_advance;
 use crate::members::identity::maintain_identity;
 use crate::notify::notifier::Notifier;
 use crate::replicas::garbage::GarbageCollector;
@@ -100,6 +101,7 @@ impl Node {
         let mut tasks = Tasks::new();
         let access = servers::access_control(&foundation, &links, main_port.number);
         let limiter = Arc::clone(&main_port.limiter);
+        let queries = Arc::clone(&services.endpoints.clients.leader_only);
         let health = servers::serve(&mut tasks, &foundation, main_port, services.endpoints, &access).await?;
         tasks.spawn(services.join_tokens.watch().map(|never| match never {}));
         servers::spawn_tls_tasks(&mut tasks, &foundation);
@@ -122,6 +124,7 @@ impl Node {
         let upgrade = upgrade_pages(Arc::clone(&services.jobs.writer), Arc::clone(&services.jobs.queries));
         tasks.spawn(upgrade.map(|never| match never {}));
         tasks.spawn(services.jobs.run().map(|never| match never {}));
+        tasks.spawn(compare_in_advance(Arc::clone(&runner), queries, environment.threads).map(|never| match never {}));
         tables.spawn_storage_tasks(&mut tasks, &runner.relay, new_queues, garbage);
         let live = Arc::clone(&services.status_view.live);
         let mut alert_watch = AlertWatch::new(services.alerts);

@@ -27,6 +27,7 @@ use super::foundation::Foundation;
 use super::links::Links;
 use super::{Tasks, startup_error};
 use crate::NodeError;
+use crate::query::compared_file::ComparedFile;
 use crate::query::core_monitor::CoreMonitor;
 use crate::query::host_cache::HostCache;
 use crate::query::log_file;
@@ -118,6 +119,7 @@ pub fn runner(
         results: ResultWriter::new(Arc::clone(node), Arc::clone(&registry), spill_dir, chunking.into()),
         operator_spill: Arc::new(open_spill_dir(OPERATORS_DIR, config.limits.spill_bytes_max)?),
         memory: MemoryMonitor::new(Arc::clone(node), Arc::clone(&registry), Arc::clone(&relay.store)),
+        compared: ComparedFile::load(node.membership.state_dir().path(), Arc::clone(&relay.summaries)),
         relay,
         registry,
         cores,

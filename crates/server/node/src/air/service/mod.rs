@@ -2,6 +2,7 @@
 //!
 //! - `objects` changes alerts and public pages, and `networks` the tables and rules of networks.
 //! - `alerts` evaluates alerts, and `webhook` composes their messages.
+//! - `verdicts` compares the sites of large networks before a statement needs that.
 //! - `public` computes and caches the data of public pages, on every node. `public_list` changes the sites that they show.
 //! - `devices` adds, lists and removes devices, and `device_settings` finds their addresses.
 //! - `instruments` stores, lists and assigns the keys of devices.
@@ -23,4 +24,5 @@ pub(crate) mod operations;
 pub(crate) mod public;
 pub(crate) mod public_list;
 pub(crate) mod subscriptions;
+pub(crate) mod verdicts;
 mod webhook;
