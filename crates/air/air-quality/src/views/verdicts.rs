@@ -234,6 +234,7 @@ fn read_hour(columns: &[ArrayRef], row: usize, scale: Scale, site_status: SiteSt
         longitude: longitude? as f32,
         role: Role::of(site_status, is_agency.as_boolean().value(row))?,
         level,
+        has_failed_channel: text(status, row) == Some(Status::OneChannel.name()),
     })
 }
 
@@ -280,7 +281,8 @@ mod tests {
     use super::*;
 
     fn findings(hours: &[i64], level: Level, verdict: Verdict) -> Vec<Finding> {
-        let first = Hour { start_s: 0, latitude: 45.0, longitude: 9.0, role: Role::Sensor, level };
+        let first =
+            Hour { start_s: 0, latitude: 45.0, longitude: 9.0, role: Role::Sensor, level, has_failed_channel: false };
         to_findings(&Vec::from_iter(hours.iter().map(|hour| Hour { start_s: hour * HOUR_S, ..first })), &[(0, verdict)])
     }
 

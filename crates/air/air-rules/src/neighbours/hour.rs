@@ -12,6 +12,8 @@ pub struct Hour {
     pub longitude: f32,
     pub role: Role,
     pub level: Level,
+    /// Whether the level is that of one channel, beside another that has failed.
+    pub has_failed_channel: bool,
 }
 
 /// The part that a site takes in the comparison.

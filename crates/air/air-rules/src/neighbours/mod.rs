@@ -139,7 +139,7 @@ impl Comparison {
                 continue;
             }
             held = None;
-            if index < next_possible || !self.may_be_contradicted(hour) {
+            if (index < next_possible && !hour.has_failed_channel) || !self.may_be_contradicted(hour) {
                 continue;
             }
             let verdict = match self.compare(site, hour) {
@@ -152,7 +152,9 @@ impl Comparison {
                 }
                 Some(Finding::Low { is_air_clean: true }) | None => continue,
             };
-            if self.completes_run(site, &hours[..index], hour.start_s, verdict) {
+            // The other channel may only be saturated by the smoke that this one misses.
+            let is_blocked = hour.has_failed_channel && verdict == Verdict::TooLow;
+            if is_blocked || self.completes_run(site, &hours[..index], hour.start_s, verdict) {
                 held = Some((hour.start_s, verdict));
                 verdicts.push((hour.start_s, verdict));
             }

@@ -5,7 +5,14 @@ use crate::site_status::SiteStatus;
 /// Returns successive hours of a sensor that is `km` east of the date line, at 60° north.
 fn sensor(km: f32, values: &[f32]) -> Vec<Hour> {
     let longitude = (km / 55.6).rem_euclid(360.0) - 180.0;
-    let first = Hour { start_s: 0, latitude: 60.0, longitude, role: Role::Sensor, level: Level::One(0.0) };
+    let first = Hour {
+        start_s: 0,
+        latitude: 60.0,
+        longitude,
+        role: Role::Sensor,
+        level: Level::One(0.0),
+        has_failed_channel: false,
+    };
     (0..).zip(values).map(|(hour, value)| Hour { start_s: hour * HOUR_S, level: Level::One(*value), ..first }).collect()
 }
 
@@ -43,6 +50,15 @@ fn all_neighbours_but_one_must_contradict() {
 fn two_failed_sensors_neither_confirm_each_other_nor_accuse_others() {
     let all = judge("PM2.5", &town(&[1680.0; 6], &[1680.0, 9.0, 9.0, 9.0]));
     assert_eq!(Vec::from_iter(all.iter().map(Vec::len)), [1, 1, 0, 0, 0]);
+}
+
+#[test]
+fn a_low_channel_beside_a_failed_one_is_withheld_at_once() {
+    for (own, expected) in [(3.4, vec![(1, TooLow)]), (300.0, vec![]), (1900.0, vec![])] {
+        let mut sites = town(&[400.0, own], &[400.0; 3]);
+        sites[0][1].has_failed_channel = true;
+        assert_eq!(verdicts(&sites), expected, "{own}");
+    }
 }
 
 #[test]
