@@ -242,11 +242,11 @@ def test_only_the_validated_readings_of_an_agency_are_exempt(node):
     header = "source site_id monitor_id parameter utc duration value unit valid flag statistic variant site_name latitude longitude time_zone"
     import_rows(node, "official", header, readings)
     for index, (*_, is_validated) in enumerate(cases):
-        kept = values if is_validated else [-2, 5863, None, None, *[985] * 23, None]
+        kept = values if is_validated else [-2, 5863, None, None, *[985] * 5, *[None] * 19]
         hours = node.query(f"SELECT value FROM official_checked WHERE site_id = 's{index}' AND is_agency ORDER BY utc").fetchall()
         assert [value for (value,) in hours] == kept, cases[index]
     node.run("sql", "DELETE FROM official WHERE source <> 'airnow'")
-    assert select(node, "SELECT sum(hours) FROM official_daily") == [(25,)]
+    assert select(node, "SELECT sum(hours) FROM official_daily") == [(7,)]
 
 
 @pytest.mark.parametrize("options", [[], ["--checked"]])

@@ -161,7 +161,7 @@ def test_the_faults_of_openaq_spoil_no_other_series_and_are_not_believed(node, s
 
     # One hour of each has half of its readings.
     hours = dict(rows(node, "SELECT site_name, count(value) FROM faulty_checked GROUP BY 1"))
-    assert hours == {"healthy": 71, "negative": 71, "smoke": 71, "stuck": 23, "absurd": 68, "codes": 65, "india": 71}
+    assert hours == {"healthy": 71, "negative": 71, "smoke": 71, "stuck": 5, "absurd": 68, "codes": 65, "india": 71}
     failed = rows(node, "SELECT site_name, status FROM faulty_current WHERE aqi IS NULL ORDER BY 1")
     assert [row for row in failed if row[0] != "negative"] == [("absurd", "out of range"), ("codes", "out of range"), ("stuck", "stuck")]
     assert rows(node, "SELECT site_name, problem FROM faulty_health ORDER BY 1") == [("codes", "out of range"), ("stuck", "stuck")]

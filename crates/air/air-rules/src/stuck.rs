@@ -20,12 +20,16 @@ const STUCK_HOURS: i64 = 24;
 const HIGH_STUCK_FLOOR: f64 = 100.0;
 const HIGH_STUCK_HOURS: i64 = 3;
 const HIGH_STUCK_READINGS: usize = 4;
+/// The hours for which a monitor must repeat a value above the high floor, or below minus the ordinary one. In AirNow's
+/// fire season of 2020, no monitor had such a value three times in a row.
+const MONITOR_STUCK_HOURS: i64 = 6;
 
 /// Successive readings of a pollutant that have one value.
 #[derive(Debug, Clone, Copy)]
 pub struct EqualReadings {
-    /// The absolute value, in multiples of the highest that clean air can repeat for days.
+    /// The value, in multiples of the highest that clean air can repeat for days.
     pub level: f64,
+    pub is_agency: bool,
     /// The hours from the first reading to the last, including both.
     pub span_hours: i64,
     /// The hours that have a reading.
@@ -39,7 +43,10 @@ impl EqualReadings {
     pub fn is_stuck(&self) -> bool {
         let is_long = self.span_hours >= STUCK_HOURS && 2 * self.hours >= STUCK_HOURS;
         let is_dense = self.hours >= HIGH_STUCK_HOURS && self.readings >= HIGH_STUCK_READINGS * self.hours as usize;
-        (is_long && self.level > STUCK_FLOOR) || (is_dense && self.level > HIGH_STUCK_FLOOR)
+        let is_extreme = self.level > HIGH_STUCK_FLOOR || self.level < -STUCK_FLOOR;
+        (is_long && self.level.abs() > STUCK_FLOOR)
+            || (is_dense && self.level.abs() > HIGH_STUCK_FLOOR)
+            || (self.is_agency && is_extreme && self.hours >= MONITOR_STUCK_HOURS)
     }
 }
 
@@ -78,7 +85,7 @@ mod tests {
             (101.0, 3, 2, 12, false),
             (101.0, 3, 3, 11, false),
         ] {
-            let equal = EqualReadings { level, span_hours, hours, readings };
+            let equal = EqualReadings { level, is_agency: false, span_hours, hours, readings };
             assert_eq!(equal.is_stuck(), is_stuck, "{equal:?}");
         }
     }

@@ -439,7 +439,13 @@ impl Limits {
 
     fn is_stuck(&self, hour: &Period, earlier: &[Period]) -> bool {
         let (Some((value, readings)), Some(floor)) = (hour.constant, self.stuck_floor) else { return false };
-        let mut equal = EqualReadings { level: value.abs() / floor, span_hours: 1, hours: 1, readings: readings.get() };
+        let mut equal = EqualReadings {
+            level: value / floor,
+            is_agency: self.is_agency,
+            span_hours: 1,
+            hours: 1,
+            readings: readings.get(),
+        };
         for other in earlier.iter().rev().filter(|other| other.mean.is_some()) {
             let age_s = hour.window.start - other.window.start;
             let Some((other_value, other_readings)) = other.constant else { return false };

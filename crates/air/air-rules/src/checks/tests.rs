@@ -250,7 +250,7 @@ fn a_monitor_is_checked_unless_its_readings_are_validated() {
     for (limits, readings, status) in [
         (monitor("PM2.5"), constant(0..24, 3600, 985.0), Status::Stuck),
         (monitor("PM2.5"), constant(0..24, 3600, -15.0), Status::Stuck),
-        (monitor("PM2.5"), constant(0..23, 3600, 985.0), Status::Ok),
+        (monitor("PM2.5"), constant(0..5, 3600, 985.0), Status::Ok),
         (monitor("PM2.5"), constant(0..62, 3600, 2.0), Status::Ok),
         // An hourly value is repeated in each quarter, and real smoke can have three equal hours.
         (monitor("PM2.5"), constant(0..3, 900, 123.0), Status::Ok),
@@ -313,6 +313,14 @@ fn only_pollutants_that_cannot_be_real_are_stuck() {
     let mut readings = constant(0..30, 120, 7.0);
     readings[6 * 30].value = 8.0;
     assert_eq!(last_status(&limits("PM2.5"), &readings), Status::Ok);
+}
+
+#[test]
+fn a_monitor_is_soon_stuck_at_an_extreme_value() {
+    for (value, first_stuck) in [(985.0, Some(5)), (-9.0, Some(5)), (500.0, Some(23)), (-5.0, None)] {
+        let hours = check(&monitor("PM2.5"), &constant(0..30, 3600, value));
+        assert_eq!(hours.iter().position(|hour| hour.status == Status::Stuck), first_stuck, "{value}");
+    }
 }
 
 #[test]
