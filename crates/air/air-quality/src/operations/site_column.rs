@@ -107,14 +107,17 @@ impl Sample {
             let rows_per_time = candidate.readings as f64 / readings as f64;
             let separates = rows_per_time > 1.05 && (is_label || (sites as f64) < rows_per_time.powi(2));
             let turns = rows.array_windows().filter(|[a, b]| a[index] != b[index]).count();
-            let takes_turns = is_label && 10 * turns > 9 * rows.len();
+            // Sensors with different periods do not alternate strictly, but a state lasts for several rows.
+            let takes_turns = is_label && 2 * turns > rows.len();
             let recurs = 2 * sites <= rows.len();
             let varies = distinct(&rows, &labels, &[index]) > series;
             let has_evidence = varies && (separates || has_positions || takes_turns);
             let is_keyed = is_key(schema, name) && (varies || rows.is_empty() || (is_listed && sites == 1));
             if is_keyed || (has_evidence && recurs) || (separates && is_listed) {
                 several.push(candidate);
-            } else if (is_listed && (recurs || sites <= 1)) || (is_id(name) && sites == 1) {
+            } else if (is_listed && (recurs || sites <= 1 || !name.eq_ignore_ascii_case("id")))
+                || (is_id(name) && sites == 1)
+            {
                 possible.push(name);
             }
         }
@@ -125,7 +128,9 @@ impl Sample {
         let best = several.iter().min_by_key(|candidate| {
             let is_complete = candidate.has_positions || 10 * candidate.readings >= 9 * most;
             let Candidate { name, sites, has_positions, .. } = **candidate;
-            (2 * sites > rows.len(), !is_complete, !has_positions, sites <= 1, name_rank(name), sites)
+            // A county or a model may also determine the position.
+            let is_identifier = Role::Site.rank(name).is_some() || is_id(name);
+            (2 * sites > rows.len(), !is_complete, !is_identifier, !has_positions, sites <= 1, name_rank(name), sites)
         });
         match best {
             Some(best) => Sites::Several(best.name.to_owned()),
@@ -213,6 +218,7 @@ mod tests {
         assert_eq!(sites("n_dust n_box", |i| format!("{:03},,{},{}", i / 4, i * 7 % 31, i % 4)), several("n_box"));
         assert_eq!(sites("n_box", |i| format!("{i:03},{0},{0}", i / 40)), several("n_box"));
         assert_eq!(sites("state box", |i| format!("{i:03},,{},{}", i / 50, i % 3)), several("box"));
+        assert_eq!(sites("box", |i| format!("{i:03},,{}", [0, 0, 1, 0, 0, 2][i % 6])), several("box"));
     }
 
     #[test]
@@ -222,6 +228,8 @@ mod tests {
         // Two instruments at each position.
         let row = |i| format!("{:03},{1},{2},{1},{1}", i / 6, i % 6 / 2, i % 6);
         assert_eq!(sites("sensor name station", row), several("station"));
+        let row = |i| format!("{:03},{1},{2},{1}", i / 6, i % 6 / 3, i % 6);
+        assert_eq!(sites("station county", row), several("station"));
     }
 
     #[test]
