@@ -15,6 +15,11 @@ use crate::mapping::{ANY_PASCALS, Column, Key, Placement, Rule, STANDARD, STANDA
 /// The words that make a name describe a quantity instead of holding it, as in `pm25_flag`.
 const DESCRIBING_WORDS: [&str; 6] = ["aqi", "index", "flag", "count", "status", "id"];
 
+/// The further ones that do so as the first word, as in `stddev_pm10` or the number concentration `nc_pm1`.
+const DESCRIBING_FIRST_WORDS: [&str; 8] = ["std", "stddev", "sd", "qc", "err", "error", "n", "nc"];
+/// The words before a quantity that leave no doubt about it, unlike those of `ref_pm25` or `heater_temp`.
+const AMBIENT_WORDS: [&str; 7] = ["air", "ambient", "outdoor", "outside", "relative", "barometric", "mass"];
+
 static NAMES: LazyLock<Names> =
     LazyLock::new(|| STANDARD_FILE["names"].clone().try_into().expect("the file is tested"));
 
@@ -52,7 +57,7 @@ pub struct Quantity<'a> {
     /// The complete meaning, if it is so certain that nobody needs to review it.
     pub column: Option<Column>,
     /// Orders the names of one parameter; the best is the least.
-    rank: (bool, bool, usize),
+    rank: (bool, bool, bool, usize),
 }
 
 impl Role {
@@ -110,6 +115,13 @@ fn quantity<'a>(name: &'a str, names: &[&'a str]) -> Option<Quantity<'a>> {
     if DESCRIBING_WORDS.iter().any(|word| rest.contains(word)) {
         return None;
     }
+    let (first_word, others) = start.split_once(is_separator).unwrap_or((start, ""));
+    let first_word = fold(first_word);
+    let has_prefix = !others.is_empty() && (rule.key.matches(others) || rule.key_b.matches(others));
+    if has_prefix && DESCRIBING_WORDS.iter().chain(&DESCRIBING_FIRST_WORDS).any(|word| first_word == *word) {
+        return None;
+    }
+    let is_qualified = has_prefix && !AMBIENT_WORDS.contains(&first_word.as_str());
 
     let last_words = name.match_indices(is_separator).map(|(start, _)| &name[start..]);
     let stated = [rule.unit.as_deref(), rule.key.group(start, "unit"), key.unit].into_iter().flatten();
@@ -121,7 +133,7 @@ fn quantity<'a>(name: &'a str, names: &[&'a str]) -> Option<Quantity<'a>> {
     let is_partial = start.len() < stem.len();
     let has_usual_unit = key.unit.is_none() && !rule.needs_unit && rule.unit.as_deref() != Some(ANY_PASCALS);
     let column = match (shared, unit) {
-        _ if is_partial => None,
+        _ if is_partial || is_qualified => None,
         (Some(shared), None) if has_usual_unit => Some(shared.clone()),
         (Some(shared), Some(unit)) if shared.unit.as_deref() == Some(unit) => Some(shared.clone()),
         (_, Some(unit)) => {
@@ -136,7 +148,7 @@ fn quantity<'a>(name: &'a str, names: &[&'a str]) -> Option<Quantity<'a>> {
         needs_unit: shared.is_none() && rule.needs_unit,
         beside: names.iter().copied().filter(|other| rule.beside.matches(other)).min_by_key(|other| other.len()),
         column,
-        rank: (is_partial, shared.is_none(), index),
+        rank: (is_qualified, is_partial, shared.is_none(), index),
     })
 }
 

@@ -190,8 +190,12 @@ fn meaning_of(name: &str, schema: &TableSchema) -> Option<(String, Option<&'stat
     let names = [names_of(schema), vec![name]].concat();
     match vocabulary::quantities(&names).iter().find(|quantity| quantity.name == name) {
         Some(quantity) => Some((quantity.parameter.to_owned(), unit_of(quantity))),
-        // The operator has said that it is a measurement, so even `no` is one.
-        None => is_known_parameter(name).then(|| (parameter_name(name), None)),
+        // The operator has said that it is a measurement, so even `no` and `pm25_max` are.
+        None => {
+            let first_word = name.split('_').next().unwrap_or(name);
+            let known = [name, first_word].into_iter().find(|word| is_known_parameter(word))?;
+            Some((parameter_name(known), None))
+        }
     }
 }
 

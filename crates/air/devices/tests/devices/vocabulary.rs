@@ -22,6 +22,7 @@ fn a_name_states_only_a_unit_that_its_parameter_can_have() {
         ("PM2.5 A (µg/m³),pm2.5_cf_1_b,pm1_0,pm25_rh_corrected", "PM2.5:UG/M3 PM2.5 PM1 PM2.5"),
         ("AT (°C),RH (%),WS (m/s),Nitrogen dioxide,NO (µg/m³)", "TEMP:C RHUM:PERCENT WS:M/S NO2 NO:UG/M3"),
         ("terrain,strain_rate,rain_24h,pm25_aqi,pm25_flag,PM10 (AQI),dew_point_temp", "- - - - - - -"),
+        ("stddev_pm10,flag_co2,nc_pm1,qc_o3,n_pm25", "- - - - -"),
     ] {
         assert_eq!(meanings(names), expected, "{names}");
     }
@@ -41,6 +42,13 @@ fn names_are_interpreted_together() {
     ] {
         assert_eq!(meanings(names), expected, "{names}");
     }
+}
+
+#[test]
+fn a_name_with_an_unknown_first_word_comes_last_and_needs_a_review() {
+    let found = quantities(&["ref_pm25", "box_temp", "pm25_raw", "air_temp"]);
+    let order = Vec::from_iter(found.iter().map(|quantity| (quantity.name, quantity.column.is_some())));
+    assert_eq!(order, [("air_temp", true), ("pm25_raw", false), ("ref_pm25", false), ("box_temp", false)]);
 }
 
 #[test]
