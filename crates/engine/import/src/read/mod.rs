@@ -117,7 +117,7 @@ pub struct CsvLayout {
 
 impl Inputs {
     /// Returns the names of the files that have none of the columns of most files, such as a server's error page.
-    pub fn strays(&self) -> Vec<String> {
+    fn strays(&self) -> Vec<String> {
         let mut counts = BTreeMap::<u64, usize>::new();
         for column in self.files.iter().flat_map(|file| &file.columns) {
             *counts.entry(*column).or_default() += 1;
@@ -186,6 +186,10 @@ pub fn read(
         reader.take_result(name, step)?;
     }
     reader.recognizer.blame_minority(bad_files);
+    for name in reader.inputs.strays() {
+        let error = Error::input("it has none of the columns of the other files");
+        bad_files.record(&name, Err(error.with_hint("remove such a file, or import it into another table")))?;
+    }
     Ok((reader.staged, Inputs { bytes: meter.read.get(), digests: reader.history.added, ..reader.inputs }))
 }
 

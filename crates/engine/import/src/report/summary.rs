@@ -6,7 +6,6 @@ use arrow::datatypes::DataType;
 use overlay_core::TableSchema;
 use overlay_core::plural::{agree, plural};
 
-use crate::bad_files::list_names;
 use crate::convert::Target;
 use crate::plan::date_format_hint;
 use crate::preset::readings;
@@ -68,10 +67,6 @@ impl<'a> Summary<'a> {
         report
             .notes
             .extend(BTreeSet::from_iter(files().flat_map(|file| &file.notes)).into_iter().take(LISTED_MAX).cloned());
-        let strays = inputs.strays();
-        if !strays.is_empty() {
-            report.notes.push(Note::warning(format!("none of the usual columns is in {}.", list_names(&strays))));
-        }
         if let Some(file) = files().find(|file| !file.footer.is_empty()) {
             let lines = plural(files().map(|file| file.footer.len()).sum::<usize>(), "line");
             let last = shorten(file.footer[file.footer.len() - 1].trim_end_matches([',', ';', '\t', '|']));

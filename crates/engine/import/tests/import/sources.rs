@@ -106,8 +106,8 @@ fn one_error_names_every_bad_file() {
 fn a_file_without_any_usual_column_is_named() {
     let texts = ["<html>\n<p>busy</p>\n", "a,b\n1,2\n", "a,c\n3,4\n", "a,b\n5,6\n"];
     let inputs = Vec::from_iter(texts.iter().enumerate().map(|(number, text)| file(&format!("{number}.csv"), text)));
-    let prepared = prepare(inputs, &options("constants = { site = 'roof' }")).unwrap();
-    assert!(has_note(&prepared, "1 file: 0.csv."), "{}", prepared.report);
+    let error = prepare(inputs, &options("constants = { site = 'roof' }")).unwrap_err();
+    assert!(error.message.contains("0.csv: it has none of the columns"), "{error}");
 }
 
 #[test]
