@@ -253,7 +253,8 @@ class Sequence:
 
     def run(self, operations):
         for operation in operations:
-            t = self.generator.choice([name for name in NAMES if name in self.town.tables()] or NAMES)
+            # Under a new name, an import would start another network, whose first publication accepts its sites.
+            t = self.generator.choice([name for name in NAMES if name in self.town.tables()] or ["air"])
             u = self.generator.choice([name for name in NAMES if name != t])
             for command in operation.format(t=t, u=u, site=self.generator.choice(PRIVATE)).split("; "):
                 is_done = self.town.attempt(command)
