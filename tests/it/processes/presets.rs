@@ -157,7 +157,8 @@ fn views_and_wide_output_on_a_cluster() {
     for condition in ["day = '2024-05-31'", "date_trunc('month', day) < '2024-06-01'", "site_id = '9' OR aqi > 100"] {
         assert_eq!(days(condition), "1,true,0.071,101", "{condition}");
     }
-    assert_eq!(days("day >= '2024-06-01' AND monitor_id = '2'"), "2,false,17.0,66");
+    // The second hour has only one of its four readings, and no agency has validated it.
+    assert_eq!(days("day >= '2024-06-01' AND monitor_id = '2'"), "1,false,17.0,66");
     sandbox.run_expecting(&["sql", "SELECT * FROM t_daily WHERE year(day) = 2023"], 0, &["2 pruned"]);
     let hour = "SELECT readings, round(value, 6) FROM t_hourly WHERE utc = '2024-05-31 18:30Z' ORDER BY monitor_id";
     assert_eq!(rows(&sandbox, hour), "3,17.0 3,19.0 3,5.0");
