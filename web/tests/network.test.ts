@@ -434,6 +434,7 @@ test("the public page gives advice, the nearest sensor and a sensor's week, on a
   await cluster.writeLines(
     AGES_MS.map((age_ms) => `shared,sensor=city,lat=34.05,lon=-118.24 pm25=4 ${Date.now() - age_ms}`),
   );
+  await run(cluster, "site shared city --accept");
   await expect(summary).toContainText("Across this wide area, air quality is typically good", refresh);
 
   allowedErrors.push(/status of 404/);
