@@ -54,7 +54,7 @@ pub struct Quantity<'a> {
     pub needs_unit: bool,
     /// The other name on which the meaning depends.
     pub beside: Option<&'a str>,
-    /// The complete meaning, if it is so certain that nobody needs to review it.
+    /// The complete meaning, if it is certain enough to be declared without a review.
     pub column: Option<Column>,
     /// Orders the names of one parameter; the best is the least.
     rank: (bool, bool, bool, usize),
