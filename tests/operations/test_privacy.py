@@ -390,7 +390,8 @@ def test_restore_keeps_a_site_that_was_put_back_and_hides_one_that_has_become_pr
     with new_town() as town:
         town.do("site air secret_edit --status outdoor; backup backups")
         town.attempt("replace-machine")
-        town.do("device add line-protocol late --status private; restore backups")
+        town.do("device add line-protocol late --status private")
+        town.do("restore backups", message="if one was made private later")
         assert town.shown() == {"park", "secret_edit"}
         town.do("site air park --status private; restore backups --table air --as old; publish old --names")
         assert town.shown("old") == set() and town.listings("old")["park"] == "withdrawn"

@@ -141,6 +141,8 @@ pub fn run(global: &GlobalArgs, arguments: &RestoreArgs) -> Result<Exit, CliErro
             take_over::hold(client, created).await?;
         }
         let is_empty = snapshot.tables.is_empty();
+        let mut new_tables = snapshot.tables.iter().filter(|table| !restore.existing.contains_key(&table.name));
+        let has_new_page = new_tables.any(|table| table.object::<Publication>().is_some());
         let saved_tokens = snapshot.tokens.take();
         snapshot.tables.sort_by_key(Step::of);
         let before_tokens = snapshot.tables.partition_point(|table| Step::of(table) <= Step::Instruments);
@@ -175,6 +177,12 @@ pub fn run(global: &GlobalArgs, arguments: &RestoreArgs) -> Result<Exit, CliErro
         }
         if had_schedule {
             eprintln!("note: a restore schedules no backups; run `overlay backup {location} --every 1d`");
+        }
+        if has_new_page {
+            eprintln!(
+                "warning: a restored page shows the sites that were public at the time of the backup; if one was made \
+                 private later, repeat that now with `overlay site`"
+            );
         }
         println!("restored snapshot {number}: {}", snapshot.summary());
         let exit = report_omissions(&snapshot);
