@@ -58,6 +58,14 @@ for name in WORKING:
 problems = {row["site_id"]: row["problem"] for row in select("SELECT site_id, problem FROM air_health")}
 assert problems == {"school": "channels disagree", "farm": "silent"}, problems
 
+# The smoke has been steady for a day. The cleanest sensor may still have been leaving the reassuring categories at its start.
+for hours_ago in range(24):
+    present = select(f"SELECT * FROM air_current(at => '{last['library']['time'] - timedelta(hours=hours_ago, seconds=-1)}')")
+    working = [row for row in present if row["site_id"] != "farm"]
+    reassuring = {row["site_id"] for row in working if row["parameter"] == "PM2.5" and row["aqi"] <= 100} - {"gym"}
+    assert len(working) == 14 and (hours_ago >= 20 or not reassuring), (hours_ago, working)
+    assert [row for row in working if row["warning"] and row["site_id"] not in reassuring] == [], hours_ago
+
 # The alert omits the indoor sensor. It keeps the farm, which fell silent in the smoke.
 wait_until(lambda: re.search(r"^smoke +firing\b", run("alert", "list"), re.M), interval=0.2)
 [alert] = json.loads(run("alert", "list", "--json"))
@@ -70,6 +78,7 @@ published = {site["name"]: site for site in page["sites"]}
 assert {name: site["status"] for name, site in published.items()} == dict.fromkeys(WORKING, "ok") | {"school": "one channel", "farm": "silent"}, page
 assert {name for name, site in published.items() if site["aqi"] is not None} == WORKING | {"school"}, page
 assert page["summary"]["sensors"] == len(WORKING) + 1 and page["summary"]["aqi"] > 100, page
+assert [name for name, it in (published | {"town": page["summary"]}).items() if it["warning"]] in ([], ["farm"]), page
 for name, site in published.items():
     assert (site["latitude"], site["longitude"]) != (last[name]["latitude"], last[name]["longitude"]), site
 # The history continues after the channel failed.

@@ -7,6 +7,7 @@ import json
 import math
 import os
 import random
+import subprocess
 import time
 import urllib.request
 
@@ -169,6 +170,25 @@ def test_no_fault_warns_in_clean_air(seed):
         assert firing(node, index) == []
 
 
+def test_steady_smoke_warns_at_no_working_sensor():
+    now = int(time.time())
+    # The clinic's PM10 has a reassuring index, and that of the station is just leaving one.
+    levels = {"clinic": (45, 70), "station": (100, 150), "market": (105, 170), "park": (170, 260), "library": (230, 370)}
+    lines = ["time,sensor,lat,lon,pm25,pm10"]
+    for number, (site, (pm25, pm10)) in enumerate(levels.items()):
+        for age in range(0, 13 * HOUR, 600):
+            factor = 1.15 if age == 0 else 1 + age % 7 / 1000
+            lines.append(f"{timestamp(now - age)},{site},{48 + number / 100},11,{pm25 * factor:.1f},{pm10 * factor:.1f}")
+    with Node() as node:
+        (node.dir / "air.csv").write_text("\n".join(lines) + "\n")
+        node.run("import", "air.csv")
+        node.run(*f"{DECLARE} --value pm25 --value pm10".split())
+        assert node.query("SELECT count(aqi), count(warning) FROM air_current").fetchall() == [(10, 0)]
+        published = page(node, "us")
+        assert [it["warning"] for it in [published["summary"], *published["sites"]]] == [None] * 6
+        assert {it["values"]["warning_aqi"] for it in firing(node, "us")} == {None}
+
+
 def test_a_lone_sensor_that_fails_as_smoke_arrives_does_not_reassure():
     now = int(time.time())
     lines = ["time,sensor,lat,lon,pm25,pm10"]
@@ -205,6 +225,20 @@ def test_the_page_has_public_names_a_month_and_a_title_for_previews():
             [series] = json.loads(get(f"api/v1/public/air?site={ids['Library']}&period={period}"))["series"]
             assert len(series["points"]) == pytest.approx(24 * days - 1, abs=1)
         assert '"og:title" content="A &amp; &lt;b> &quot;C&quot;"' in get("public/air")
+
+
+@pytest.mark.skipif(not hasattr(os, "openpty"), reason="needs a terminal")
+def test_the_first_publication_offers_streets_on_a_terminal():
+    with Node() as node:
+        (node.dir / "air.csv").write_text(f"time,sensor,lat,lon,pm25\n{timestamp(time.time())},park,48,11,5\n")
+        node.run("import", "air.csv")
+        node.run(*f"{DECLARE} --value pm25".split())
+        keyboard, terminal = os.openpty()
+        with open(keyboard, "wb", buffering=0) as keys, open(terminal, "wb") as screen:
+            keys.write(b"y\ny\n")
+            streams = {"stdin": screen, "stdout": screen, "stderr": screen}
+            subprocess.run([node.program, "publish", "air"], cwd=node.dir, env=node.environment, check=True, timeout=60, **streams)
+        assert "openstreetmap" in page(node, "us")["map"]["tile_url"]
 
 
 def test_an_alert_has_hysteresis_and_a_lost_value_is_no_all_clear():

@@ -221,7 +221,8 @@ impl SiteState {
         let (north, east) = self.position;
         let place = SiteLevel { latitude: Some(north), longitude: Some(east), is_public: true, ..SiteLevel::default() };
         let Some(own) = self.fresh(parameter) else { return place };
-        SiteLevel { unit: own.unit.clone(), value: own.value, category: own.category, latest: own.latest, ..place }
+        let category = own.category.max(self.fresh(PM25).and_then(|fine| fine.category));
+        SiteLevel { unit: own.unit.clone(), value: own.value, category, latest: own.latest, ..place }
     }
 }
 

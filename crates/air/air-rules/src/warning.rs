@@ -37,7 +37,7 @@ pub struct SiteLevel {
     pub is_public: bool,
     /// The unit of `value` and `latest`.
     pub unit: Option<String>,
-    /// The mean that the index rates, and the category of the index.
+    /// The mean that the index rates, and the category of the index. For PM10, that of PM2.5 counts if it is worse.
     pub value: Option<f64>,
     pub category: Option<i8>,
     /// The calibrated [`latest_level`], or the newest hour of hourly readings.
@@ -66,14 +66,14 @@ pub enum WarningKind {
     Nearby,
 }
 
-/// The warnings that are worse than the headline of an area.
+/// The warnings that correct the headline of an area.
 #[derive(Debug, PartialEq, Eq, Serialize)]
 pub struct AreaWarning {
-    /// The median, or the upper of the two in the middle.
+    /// The median of the warnings, or that of all sites if they are widespread. Of two in the middle, it is the upper.
     pub aqi: i32,
     pub category: i8,
     pub sensors: usize,
-    /// Whether they are at least half as many as the sites with an index.
+    /// Whether the median site has worse air than the headline says, once each warning counts instead of its index.
     pub is_widespread: bool,
 }
 
@@ -216,12 +216,21 @@ impl SiteLevel {
         }
         let aqi = hourly_index(index, parameter, level, Unit::MICROGRAMS)?;
         let category = index.scale().category_number(aqi.into())?;
+        if Some(category) <= self.category {
+            return None;
+        }
         if let Some((shown, mean)) = self.category.zip(self.micrograms(self.value)) {
+            let own = self.micrograms(self.latest);
+            // Neighbours only reveal a failure. A sensor that keeps reading smoke has none, however much they read.
+            let reads_smoke = !is_reassuring(index, shown) && own.is_some_and(|own| mean < MUCH_WORSE_RATIO * own);
+            if kind == WarningKind::Nearby && reads_smoke {
+                return None;
+            }
             let changes_advice = is_reassuring(index, shown) && !is_reassuring(index, category);
-            let is_close = self.micrograms(self.latest).is_some_and(|own| level < MUCH_WORSE_RATIO * own);
+            let is_close = own.is_some_and(|own| level < MUCH_WORSE_RATIO * own);
             let is_usual_difference = kind == WarningKind::Nearby && is_close;
             let ratio = if changes_advice && !is_usual_difference { WORSE_RATIO } else { MUCH_WORSE_RATIO };
-            if category <= shown || level < ratio * mean {
+            if level < ratio * mean {
                 return None;
             }
         }
@@ -240,14 +249,37 @@ impl WarningKind {
 }
 
 impl AreaWarning {
-    /// Summarizes the `warnings` of an area whose `rated` sites have the median category `headline`.
-    pub fn of(mut warnings: Vec<Warning>, headline: Option<i8>, rated: usize) -> Option<AreaWarning> {
-        warnings.retain(|warning| Some(warning.category) > headline);
-        warnings.sort_by_key(|warning| warning.aqi);
-        let sensors = warnings.len();
-        let Warning { aqi, category, .. } = *warnings.get(sensors / 2)?;
-        Some(AreaWarning { aqi, category, sensors, is_widespread: 2 * sensors >= rated })
+    /// Summarizes the index and the warning of all `sites` of an area, whose median index has the category `headline`.
+    ///
+    /// A warning from neighbours counts only against a headline that reassures, because they are in the headline too.
+    pub fn of(index: AirIndex, sites: &[(Option<i32>, Option<Warning>)], headline: Option<i8>) -> Option<AreaWarning> {
+        let reassures = headline.is_none_or(|category| is_reassuring(index, category));
+        let mut warned = Vec::new();
+        let mut all = Vec::new();
+        for &(aqi, warning) in sites {
+            match warning {
+                Some(it) if Some(it.category) > headline && (reassures || it.kind == WarningKind::Rising) => {
+                    warned.push(it.aqi);
+                    all.push(it.aqi);
+                }
+                _ => all.extend(aqi),
+            }
+        }
+        let sensors = warned.len();
+        let local = upper_median(index, warned)?;
+        let (aqi, category) = upper_median(index, all)?;
+        if Some(category) > headline && !is_reassuring(index, category) {
+            return Some(AreaWarning { aqi, category, sensors, is_widespread: true });
+        }
+        Some(AreaWarning { aqi: local.0, category: local.1, sensors, is_widespread: false })
     }
+}
+
+/// Returns the median of some values of an index, and its category.
+fn upper_median(index: AirIndex, mut values: Vec<i32>) -> Option<(i32, i8)> {
+    values.sort_unstable();
+    let median = *values.get(values.len() / 2)?;
+    Some((median, index.scale().category_number(median.into())?))
 }
 
 #[cfg(test)]
@@ -316,6 +348,19 @@ mod tests {
     }
 
     #[test]
+    fn neighbours_do_not_overrule_a_sensor_that_reads_smoke() {
+        for index in [AirIndex::Us, AirIndex::Eu, AirIndex::Uk, AirIndex::India, AirIndex::Canada] {
+            let sites = [70.0, 100.0, 105.0, 130.0, 170.0, 400.0].map(|level| site(index, level, 0.9 * level));
+            assert_eq!(warnings(index, "PM2.5", &sites), [None; 6], "{index:?}");
+        }
+        // The index of a sensor that has just failed is still high.
+        for latest in [Some(0.5), None] {
+            let sites = [SiteLevel { latest, ..steady(70.0) }, steady(170.0), steady(170.0)];
+            assert_eq!(warnings(AirIndex::Us, "PM2.5", &sites)[0].map(|it| it.category), Some(5));
+        }
+    }
+
+    #[test]
     fn only_the_nearest_public_sites_count() {
         assert_eq!(beside(vec![SiteLevel { is_public: false, ..steady(90.0) }; 3]), None);
         assert_eq!(beside(vec![SiteLevel { latitude: Some(-0.134), ..steady(90.0) }; 3]), Some(90.0));
@@ -352,14 +397,36 @@ mod tests {
         assert_eq!([level_of_channels(80.0, 90.0), level_of_channels(0.0, 90.0)], [85.0, 90.0]);
     }
 
+    /// Returns the warning of an area with `steady` indices, and with `warned` sites that have the index 28.
+    fn area(steady: &[i32], kind: WarningKind, warned: &[i32], headline: i8) -> Option<AreaWarning> {
+        let mut sites = Vec::from_iter(steady.iter().map(|&aqi| (Some(aqi), None)));
+        for &aqi in warned {
+            let category = AirIndex::Us.scale().category_number(aqi.into()).unwrap();
+            sites.push((Some(28), Some(Warning { kind, parameter: "PM2.5", value: 0.0, aqi, category })));
+        }
+        AreaWarning::of(AirIndex::Us, &sites, Some(headline))
+    }
+
     #[test]
     fn an_area_has_the_warnings_that_are_worse_than_its_headline() {
-        let sites = [40.0, 80.0].map(|latest| site(AirIndex::Us, 5.0, latest));
-        let all = Vec::from_iter(warnings(AirIndex::Us, "PM2.5", &sites).into_iter().flatten());
-        let both = AreaWarning { aqi: 168, category: 4, sensors: 2, is_widespread: true };
-        let one = AreaWarning { sensors: 1, is_widespread: false, ..both };
-        assert_eq!(AreaWarning::of(all.clone(), Some(1), 4), Some(both));
-        assert_eq!(AreaWarning::of(all.clone(), Some(3), 3), Some(one));
-        assert_eq!(AreaWarning::of(all, Some(4), 2), None);
+        use WarningKind::{Nearby, Rising};
+        let both = AreaWarning { aqi: 168, category: 4, sensors: 2, is_widespread: false };
+        let one = AreaWarning { sensors: 1, ..both };
+        assert_eq!(area(&[28; 3], Rising, &[112, 168], 1), Some(both));
+        assert_eq!(area(&[120; 3], Rising, &[112, 168], 3), Some(one));
+        assert_eq!(area(&[160; 3], Rising, &[112, 168], 4), None);
+        assert!(area(&[28; 3], Nearby, &[168], 1).is_some());
+        assert_eq!(area(&[120; 3], Nearby, &[168], 3), None);
+    }
+
+    #[test]
+    fn warnings_are_widespread_if_they_change_the_advice_for_the_median_site() {
+        let widespread = |steady: &[i32], warned: &[i32]| {
+            let warning = area(steady, WarningKind::Rising, warned, 1).unwrap();
+            warning.is_widespread.then_some(warning.aqi)
+        };
+        assert_eq!(widespread(&[28, 28], &[168, 400]), Some(168));
+        assert_eq!(widespread(&[28, 28, 160, 160], &[400]), Some(160));
+        assert_eq!(widespread(&[28, 28, 60, 60], &[400]), None);
     }
 }

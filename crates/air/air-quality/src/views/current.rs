@@ -72,6 +72,8 @@ pub fn query(table: &str, own_index: AirIndex, arguments: &ViewArguments) -> Res
 }
 
 /// Adds the columns of the warning to `indices`.
+///
+/// PM10 includes PM2.5, so its index reassures nobody while that of PM2.5 is worse. Only ambient air has warnings.
 fn with_warnings(index: AirIndex, indices: &str) -> String {
     format!(
         "SELECT site_id, parameter, unit, last_utc, raw, value, value_low, value_high, status, calibration, aqi, category,
@@ -79,9 +81,13 @@ fn with_warnings(index: AirIndex, indices: &str) -> String {
             get_field(finding, 'aqi') AS warning_aqi, site_name, latitude, longitude, site_status, is_stale
         FROM (
             SELECT *, index_warning({name}, parameter::text, CASE WHEN {is_ambient} THEN latitude END, longitude,
-                ({is_public}) IS TRUE, unit::text, value, CASE WHEN NOT is_stale THEN category END, latest)
-                OVER (PARTITION BY parameter) AS finding
-            FROM ({indices}) AS indices
+                ({is_public}) IS TRUE, unit::text, value, CASE WHEN NOT is_stale THEN greatest(category, fine) END,
+                CASE WHEN {is_ambient} THEN latest END) OVER (PARTITION BY parameter) AS finding
+            FROM (
+                SELECT *, max(CASE WHEN parameter = 'PM2.5' AND NOT is_stale THEN category END)
+                    OVER (PARTITION BY site_id) AS fine
+                FROM ({indices}) AS indices
+            ) AS sites
         ) AS findings",
         name = literal(index.scale().name),
         is_ambient = has_status("site_status", SiteStatus::is_ambient),

@@ -9,6 +9,7 @@ use overlay_air_rules::public_air::{Correction, PublicAir};
 use overlay_air_rules::silence::AGENCY_STALE_HOURS;
 use overlay_air_rules::warning::AreaWarning;
 use overlay_cluster::publications::Publication;
+use overlay_core::air_index::AirIndex;
 use overlay_frontend::air::public::CachedBody;
 use serde::Serialize;
 use serde_json::json;
@@ -97,7 +98,7 @@ impl SiteList {
             "scale": page.index.scale(),
             "is_complete": is_complete,
             "time_zone": commonest_time_zone(&sites),
-            "summary": summarize(&sites, hours, now_ms as i64),
+            "summary": summarize(page.index, &sites, hours, now_ms as i64),
             "sites": sites,
         }));
         let places: Vec<_> = sites.iter().map(|site| (&site.id, &site.name, site.latitude, site.longitude)).collect();
@@ -141,22 +142,22 @@ fn commonest_time_zone(sites: &[Site]) -> Option<&str> {
     counts.into_iter().max_by_key(|(_, count)| *count).map(|(zone, _)| zone)
 }
 
-fn summarize(sites: &[Site], hours: Option<&Hours>, now_ms: i64) -> Summary {
+fn summarize(index: AirIndex, sites: &[Site], hours: Option<&Hours>, now_ms: i64) -> Summary {
     let mut rated: Vec<&Site> = sites.iter().filter(|site| site.air.aqi.is_some()).collect();
     rated.sort_by_key(|site| site.air.aqi);
     let median = rated.get(rated.len() / 2);
     let worst_category = rated.last().and_then(|site| site.air.category);
     let changes: Vec<i64> = rated.iter().filter_map(|site| change_of(site, hours?, now_ms)).collect();
     let category = median.and_then(|site| site.air.category);
-    let warnings = Vec::from_iter(sites.iter().filter_map(|site| site.air.warning));
+    let levels = Vec::from_iter(sites.iter().map(|site| (site.air.aqi, site.air.warning)));
     let mut trend = trend(changes, rated.len());
-    if !warnings.is_empty() && trend != Some(WORSENING) {
+    if sites.iter().any(|site| site.air.warning.is_some()) && trend != Some(WORSENING) {
         trend = None;
     }
     Summary {
         aqi: median.and_then(|site| site.air.aqi),
         category,
-        warning: AreaWarning::of(warnings, category, rated.len()),
+        warning: AreaWarning::of(index, &levels, category),
         trend,
         sensors: rated.len(),
         calibrated: rated.iter().filter(|site| site.air.correction == Correction::Calibration).count(),
@@ -245,8 +246,8 @@ mod tests {
             "aqi": 155, "category": 4, "trend": null, "sensors": 4, "calibrated": 2, "corrected": 1,
             "worst_category": 4, "worst_sensors": 2, "is_wide": false, "warning": null, "may_miss_smoke": false,
         });
-        assert_eq!(json!(summarize(&sites, None, 0)), expected);
-        let unrated = summarize(&[Site::default()], None, 0);
+        assert_eq!(json!(summarize(AirIndex::Us, &sites, None, 0)), expected);
+        let unrated = summarize(AirIndex::Us, &[Site::default()], None, 0);
         assert_eq!((unrated.aqi, unrated.sensors, unrated.worst_category, unrated.worst_sensors), (None, 0, None, 0));
     }
 
