@@ -5,7 +5,7 @@ import { button, expect, pixels, region, runSql, select, test } from "./fixtures
 
 const MARKUP = "<img src=x onerror=alert(1)><b>O'Hare</b>";
 /** The colours of EPA-454/B-24-002. */
-const [GREEN, ORANGE, RED, MAROON] = ["#00e400", "#ff7e00", "#ff0000", "#7e0023"];
+const [GREEN, ORANGE, RED, MAROON] = ["#00e400", "#ff7e00", "#e00000", "#7e0023"];
 
 // Under the breakpoints of 2024, 9.0 µg/m³ of PM2.5 is an AQI of 50, 55.4 is 150, and 55.5 is 151.
 test.beforeAll(({ cluster }) =>

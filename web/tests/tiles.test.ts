@@ -13,6 +13,7 @@ const WATER_COLOR = "#80deea";
 
 async function openMap(page: Page, cluster: Cluster) {
   const rows = ["2024-01-01T00:00:00Z,West,38.53,-121.78,5", "2024-01-01T00:00:00Z,East,38.56,-121.70,5"];
+  rows.push("2024-01-01T00:00:00Z,Twin,38.5601,-121.70,100");
   await cluster.importCsv("pair", ["time,name,lat,lon,pm25", ...rows]);
   await page.goto(`${cluster.url}/#/air?table=pair`);
 }
@@ -27,7 +28,7 @@ async function tileImage(page: Page): Promise<Buffer> {
   return page.screenshot({ clip: { x: 0, y: 0, width: 8, height: 8 } });
 }
 
-test("without tiles, the map names places and sites, and has a scale", async ({ page }) => {
+test("without tiles, the map names places and sites, also close ones, and has a scale", async ({ page }) => {
   await page.addInitScript(() => {
     const { fillText } = CanvasRenderingContext2D.prototype;
     CanvasRenderingContext2D.prototype.fillText = function (text, ...position) {
@@ -39,7 +40,7 @@ test("without tiles, the map names places and sites, and has a scale", async ({ 
     await openMap(page, cluster);
     await expect
       .poll(() => page.evaluate(() => performance.getEntriesByType("mark").map(({ name }) => name)))
-      .toEqual(expect.arrayContaining(["Davis", "West", "East"]));
+      .toEqual(expect.arrayContaining(["Davis", "West", "East", "Twin", "28", "182"]));
     await expect(region(page, "Map").getByText(/^\d+ k?m$/)).toBeVisible();
     await page.goto("about:blank");
   });

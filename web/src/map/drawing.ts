@@ -9,13 +9,18 @@ import { clear, isInside, locate, type MapSite, type Place, type Position, type 
 /** The radius of a small marker by class, so that colour is not the only signal. */
 const RADII = [3, 3.8, 4.7, 5.6, 6.6, 7.6];
 /** The radius of a large marker, which has its number in it. */
-const LARGE_RADIUS = 12;
+const LARGE_RADIUS = 14;
 /** Markers are large and have labels if each has this many square pixels of the map. */
 const LARGE_AREA_MIN = 2200;
-/** The radius of a marker that a large one would cover. */
-const CROWDED_RADIUS = 6;
+/** The distances by which a large marker may move aside for others, and the number of directions that it tries. */
+const SHIFTS = [0.5, 1, 1.5, 2.2, 3, 4.2].map((radii) => radii * LARGE_RADIUS);
+const DIRECTIONS = 12;
 const HALO_RADIUS = 17;
 const HALO_RESOLUTION = 0.15;
+/** The places for the name of a site, from the best: beside its marker, below or above it, and at its corners. */
+const NAME_SIDES = [0, 1, -1].flatMap((below) =>
+  (below ? [0, 0.7, -0.7] : [1, -1]).map((right): Position => [right, below]),
+);
 const LABEL_CHARACTERS_MAX = 24;
 /** The map has at most one name of a place for this many square pixels. */
 const PLACE_AREA = 20_000;
@@ -24,16 +29,49 @@ const PLACES_TRIED_MAX = 400;
 /** Where the sites are. It stays the same from one time step to the next. */
 export interface Layout {
   view: View;
+  /** The centres of the markers. */
   positions: Position[];
+  /** The true positions, from which large markers may have moved aside. */
+  anchors: Position[];
   /** The indexes of the sites in view. */
   visible: number[];
   isLarge: boolean;
 }
 
 export function layOut(sites: Place[], view: View): Layout {
-  const positions = locate(sites, view);
-  const visible = positions.flatMap((position, site) => (isInside(position, view, LARGE_RADIUS) ? [site] : []));
-  return { view, positions, visible, isLarge: visible.length * LARGE_AREA_MIN <= view.width * view.height };
+  const anchors = locate(sites, view);
+  const visible = anchors.flatMap((position, site) => (isInside(position, view, LARGE_RADIUS) ? [site] : []));
+  const hasRoom = visible.length * LARGE_AREA_MIN <= view.width * view.height;
+  const spread = hasRoom ? separate(visible, anchors) : undefined;
+  return { view, positions: spread ?? anchors, anchors, visible, isLarge: spread !== undefined };
+}
+
+/** Returns positions at which the large markers of `sites` do not cover each other, unless they are too crowded. */
+function separate(sites: number[], anchors: Position[]): Position[] | undefined {
+  const positions = [...anchors];
+  const taken: Position[] = [];
+  const isFree = ([x, y]: Position) =>
+    taken.every((at) => (at[0] - x) ** 2 + (at[1] - y) ** 2 >= (2 * LARGE_RADIUS) ** 2);
+  for (const site of sites) {
+    const free = firstAround(anchors[site]!, isFree);
+    if (!free) return undefined;
+    positions[site] = free;
+    taken.push(free);
+  }
+  return positions;
+}
+
+/** Returns the nearest free position. The search begins below, which leaves the sides for names. */
+function firstAround([x, y]: Position, isFree: (position: Position) => boolean): Position | undefined {
+  if (isFree([x, y])) return [x, y];
+  for (const shift of SHIFTS) {
+    for (let step = 0; step < DIRECTIONS; step++) {
+      const angle = (2 * Math.PI * step) / DIRECTIONS;
+      const position: Position = [x + shift * Math.sin(angle), y + shift * Math.cos(angle)];
+      if (isFree(position)) return position;
+    }
+  }
+  return undefined;
 }
 
 export interface Markers {
@@ -47,7 +85,7 @@ export interface Markers {
 
 /** Draws the sites, the worst ones last, and their halos on a canvas below. */
 export function drawSites(canvas: HTMLCanvasElement, haloCanvas: HTMLCanvasElement, layout: Layout, markers: Markers) {
-  const { view, positions, visible, isLarge } = layout;
+  const { view, positions, anchors, visible, isLarge } = layout;
   const { classes, measures, styles, selected } = markers;
   const crowding = (visible.length * 300) / (view.width * view.height);
   const magnification = Math.max(0.55, Math.min(visible.length < 100 ? 1.4 : 1, 1 / Math.sqrt(crowding)));
@@ -72,7 +110,7 @@ export function drawSites(canvas: HTMLCanvasElement, haloCanvas: HTMLCanvasEleme
   stamp(clear(haloCanvas, view, HALO_RESOLUTION), halos, positions);
 
   const context = clear(canvas, view);
-  context.font = `600 11px ${themeValue("sans")}`;
+  context.font = `700 12px ${themeValue("sans")}`;
   context.textAlign = "center";
   function drawSite(site: number) {
     const { index, radius, paint } = groups.find(({ index }) => index === classes[site])!;
@@ -82,17 +120,17 @@ export function drawSites(canvas: HTMLCanvasElement, haloCanvas: HTMLCanvasEleme
     context.fillStyle = styles[index]!.ink;
     // A site with a class but without a measure has a warning.
     const figure = Number.isNaN(measures[site]) ? "!" : (styles[index]!.figure ?? number(measures[site]!));
-    context.fillText(figure, x, y + 4, 2 * radius - 3);
+    context.fillText(figure, x, y + 4, 2 * radius - 5);
   }
   if (isLarge) {
-    const worstFirst = visible.toSorted((a, b) => classes[b]! - classes[a]! || measures[b]! - measures[a]!);
-    const large = separate(worstFirst, positions);
-    for (const site of worstFirst.toReversed()) {
-      const index = classes[site]!;
-      if (large.has(site) || index === UNKNOWN) continue;
-      marker(context, positions[site]!, CROWDED_RADIUS, styles[index], index);
+    context.beginPath();
+    for (const site of visible) {
+      context.moveTo(...anchors[site]!);
+      context.lineTo(...positions[site]!);
     }
-    large.forEach(drawSite);
+    context.strokeStyle = themeValue("muted");
+    context.stroke();
+    visible.forEach(drawSite);
   } else {
     stamp(context, groups, positions);
   }
@@ -103,19 +141,6 @@ export function drawSites(canvas: HTMLCanvasElement, haloCanvas: HTMLCanvasEleme
   context.strokeStyle = themeValue("text");
   circle(context, positions[selected]!, LARGE_RADIUS + (isLarge ? 2.5 : 0));
   context.stroke();
-}
-
-/** Returns the sites whose large markers do not cover each other. Earlier sites have priority. */
-function separate(sites: number[], positions: Position[]): Set<number> {
-  const chosen: number[] = [];
-  for (const site of sites) {
-    if (!chosen.some((other) => isOverlapping(positions[site]!, positions[other]!))) chosen.push(site);
-  }
-  return new Set(chosen);
-}
-
-function isOverlapping(a: Position, b: Position): boolean {
-  return (a[0] - b[0]) ** 2 + (a[1] - b[1]) ** 2 < (2 * LARGE_RADIUS - 2) ** 2;
 }
 
 /** Draws a marker. Without a style it is a ring, which is crossed out for a silent site and grey for an unusable value. */
@@ -148,7 +173,7 @@ function circle(context: CanvasRenderingContext2D, [x, y]: Position, radius: num
 /** A rectangle, as its centre and half its size. */
 export type Box = [x: number, y: number, halfWidth: number, halfHeight: number];
 
-/** Draws the names of places, in their order, and those of sites with large markers. Omits names that would overlap. */
+/** Draws the names of sites with large markers, and then those of places. Omits names that would overlap. */
 export function drawNames(
   canvas: HTMLCanvasElement,
   layout: Layout,
@@ -183,13 +208,25 @@ export function drawNames(
     return true;
   }
 
+  context.font = `600 12px ${themeValue("sans")}`;
+  context.fillStyle = themeValue("text");
+  for (const site of labelled) {
+    if (sites[site]!.isUnnamed) continue;
+    const [x, y] = positions[site]!;
+    write(sites[site]!.name, 1, (halfWidth) => {
+      const across = LARGE_RADIUS + 4 + halfWidth;
+      const down = LARGE_RADIUS + 8;
+      return NAME_SIDES.map(([right, below]) => [x + right * across, y + below * down]);
+    });
+  }
+
   const [west, south, east, north] = view.bounds;
   const inView = places
     .filter(({ latitude, longitude }) => longitude > west && longitude < east && latitude > south && latitude < north)
     .slice(0, PLACES_TRIED_MAX);
   const isTown = view.zoom >= 11;
   context.font = `${isTown ? "600 16px" : "500 12px"} ${themeValue("sans")}`;
-  context.fillStyle = themeValue(isTown ? "text" : "muted");
+  context.fillStyle = themeValue("muted");
   let remaining = (view.width * view.height) / PLACE_AREA;
   locate(inView, view).forEach(([x, y], place) => {
     // A town is larger than its name, which can therefore move aside for the sites in it.
@@ -200,25 +237,4 @@ export function drawNames(
     const spacing = isTown || isLarge ? 3 : 12;
     if (remaining > 0 && write(inView[place]!.name, spacing, () => (isLarge ? centers : [[x, y]]))) remaining--;
   });
-
-  context.font = `500 11px ${themeValue("sans")}`;
-  context.fillStyle = themeValue(isTown ? "muted" : "text");
-  // Coarsening puts several sites under one marker, and the name of one of them would claim another's number.
-  const stacks = new Map<string, number[]>();
-  for (const site of labelled) stacks.set(`${positions[site]}`, [...(stacks.get(`${positions[site]}`) ?? []), site]);
-  for (const stack of stacks.values()) {
-    const site = stack[0]!;
-    if (sites[site]!.isUnnamed) continue;
-    // Beside crowded markers, a name could belong to either.
-    if (labelled.some((other) => isOverlapping(positions[site]!, positions[other]!) && !stack.includes(other)))
-      continue;
-    const [x, y] = positions[site]!;
-    const gap = LARGE_RADIUS + 4;
-    write(stack.length === 1 ? sites[site]!.name : `${stack.length} sensors`, 1, (halfWidth) => [
-      [x + gap + halfWidth, y],
-      [x - gap - halfWidth, y],
-      [x, y + gap + 6],
-      [x, y - gap - 6],
-    ]);
-  }
 }

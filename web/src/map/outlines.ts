@@ -5,13 +5,8 @@ import { geoMercator, geoPath, type GeoContext, type GeoPermissibleObjects } fro
 import { feature, mesh } from "topojson-client";
 import statesUrl from "us-atlas/states-10m.json?url";
 import countriesUrl from "world-atlas/countries-50m.json?url";
-import { roundStep } from "../lib/format";
 import { themeValue } from "../lib/theme";
-import { clear, locate, WORLD, type View } from "./view";
-
-/** From this zoom level on, there is rarely an outline in view, so lines of latitude and longitude are added. */
-const GRID_ZOOM_MIN = 9;
-const GRID_SPACING_PX_MIN = 70;
+import { clear, WORLD, type View } from "./view";
 
 const projection = geoMercator()
   .scale(WORLD / 2 / Math.PI)
@@ -40,7 +35,6 @@ function draw(canvas: HTMLCanvasElement, view: View) {
   const { countries, states } = outlines!;
   const scale = 2 ** view.zoom;
   const context = clear(canvas, view);
-  context.save();
   context.transform(scale, 0, 0, scale, -view.left, -view.top);
   context.fillStyle = themeValue("land");
   context.strokeStyle = themeValue("boundary");
@@ -50,19 +44,4 @@ function draw(canvas: HTMLCanvasElement, view: View) {
   context.stroke(countries);
   context.lineWidth = 0.6 / scale;
   context.stroke(states);
-  context.restore();
-  if (view.zoom >= GRID_ZOOM_MIN) drawGrid(context, view);
-}
-
-function drawGrid(context: CanvasRenderingContext2D, view: View) {
-  const [west, south, east, north] = view.bounds;
-  const step = roundStep(((east - west) / view.width) * GRID_SPACING_PX_MIN);
-  for (let longitude = Math.ceil(west / step) * step; longitude < east; longitude += step) {
-    context.rect(Math.round(locate([{ latitude: 0, longitude }], view)[0]![0]), 0, 1, view.height);
-  }
-  for (let latitude = Math.ceil(south / step) * step; latitude < north; latitude += step) {
-    context.rect(0, Math.round(locate([{ latitude, longitude: 0 }], view)[0]![1]), view.width, 1);
-  }
-  context.fillStyle = `${themeValue("boundary")}50`;
-  context.fill();
 }

@@ -69,10 +69,14 @@ export interface IndexScale {
   categories: { from: number; name: string; color: string; advice: string }[];
 }
 
+/** Black is hard to read on pure red, and white has too little contrast with it. */
+const READABLE_RED = "#e00000";
+
 export function scaleOf({ name, label, shown_max, categories }: IndexScale): Scale {
   // The number of the US index is commonly given as just the AQI.
   const word = name === "us" ? "AQI" : label;
-  const classes = categories.map(({ from, name, color }, index): Class => {
+  const classes = categories.map(({ from, name, color: official }, index): Class => {
+    const color = official === "#FF0000" ? READABLE_RED : official;
     const to = (categories[index + 1]?.from ?? Infinity) - 1;
     const range = to === from ? `${from}` : isFinite(to) ? `${from}–${to}` : `${shown_max ?? from}+`;
     return {
