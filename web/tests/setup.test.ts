@@ -32,7 +32,7 @@ test("declares a table as suggested, publishes it, accepts a new site and stops"
     const published = () => fetch(`${cluster.url}/api/v1/public/air`);
     await page.getByLabel("Title").fill("Our air");
     allowedErrors.push(/tile\.openstreetmap\.org|ERR_NAME_NOT_RESOLVED/);
-    await page.getByLabel("Show streets").check();
+    await button(page, "Streets").click();
     await expect(page.getByText("These sites will be public: roof.")).toBeVisible();
     await button(page, "Publish").click();
     await expect(page.getByRole("link", { name: `${cluster.url}/public/air` })).toHaveAttribute("href", "/public/air");

@@ -15,7 +15,7 @@ use overlay_transport::objects::{ListChange, ObjectRequest, RulesChoice};
 
 use super::network::choose;
 use super::session::Session;
-use super::site::{confirm_waiting, note_waiting};
+use super::site::{ask, confirm_waiting, note_waiting};
 use crate::cli::arguments::GlobalArgs;
 use crate::cli::commands::table::fetch_entries;
 use crate::cli::commands::{call_leader, console, with_leader};
@@ -143,11 +143,19 @@ async fn first_sites(client: &Client, table: &str) -> Result<Vec<String>, CliErr
 }
 
 /// Runs `overlay publish`.
-pub fn run(global: &GlobalArgs, args: PublishArgs) -> Result<Exit, CliError> {
+pub fn run(global: &GlobalArgs, mut args: PublishArgs) -> Result<Exit, CliError> {
     let site_ids = match &args.table {
         Some(table) if !args.remove => with_leader(global, async |client| first_sites(client, table).await)?,
         _ => Vec::new(),
     };
+    let target = Target::read(global).ok().filter(|_| global.leader.is_empty());
+    let has_own_map = target.as_ref().is_some_and(|target| target.config.map.is_some());
+    let is_first = !site_ids.is_empty();
+    let has_chosen = has_own_map || args.street_map.is_some() || args.no_street_map;
+    let question = "Show streets? OpenStreetMap then sees each visitor's IP address and the area in view.";
+    if is_first && !has_chosen && ask(question)? == Some(true) {
+        args.street_map = Some(OPENSTREETMAP_URL.to_owned());
+    }
     let (mut pages, status, uses_tls) = call_leader(global, async |client| {
         let pages = match args.table.clone() {
             None => client.manage_objects(&ObjectRequest::List).await?.publications,
@@ -165,12 +173,10 @@ pub fn run(global: &GlobalArgs, args: PublishArgs) -> Result<Exit, CliError> {
         _ => {}
     }
     pages.retain(|page| table.as_ref().is_none_or(|table| page.table == *table));
-    let target = Target::read(global).ok().filter(|_| global.leader.is_empty());
     let root = console::url(target.as_ref(), &status, uses_tls).unwrap_or_else(|| "/".to_owned());
     if !pages.is_empty() {
         console::warn_if_not_built("visitors see no map");
     }
-    let has_own_map = target.as_ref().is_some_and(|target| target.config.map.is_some());
     for Publication { table, title, text, map, grid_m, shows_names, site_names, index, embedders, .. } in pages {
         println!("{root}public/{table}");
         match text {

@@ -126,16 +126,22 @@ pub(super) fn confirm_waiting(sites: &[Site]) -> Result<Vec<String>, CliError> {
         return Ok(Vec::new());
     }
     eprint!("these sites will be public:\n{}", tabulate(&waiting, &COLUMNS[..4]).render());
-    if std::io::stdin().is_terminal() && std::io::stderr().is_terminal() {
-        eprint!("Accept {}? [y/N] ", plural(waiting.len(), "site"));
-        let mut answer = String::new();
-        std::io::stdin().read_line(&mut answer).map_err(CliError::failed)?;
-        if !matches!(answer.trim().to_lowercase().as_str(), "y" | "yes") {
-            let hint = "hide a site with `overlay site TABLE SITE --status private`, or name some after --accept";
-            return Err(CliError::new(Exit::FAILED, "no site was accepted").hint(hint));
-        }
+    if ask(&format!("Accept {}?", plural(waiting.len(), "site")))? == Some(false) {
+        let hint = "hide a site with `overlay site TABLE SITE --status private`, or name some after --accept";
+        return Err(CliError::new(Exit::FAILED, "no site was accepted").hint(hint));
     }
     Ok(waiting.into_iter().map(|site| site.site_id).collect())
+}
+
+/// Returns whether the user answers yes to `question`, or `None` without a terminal.
+pub(super) fn ask(question: &str) -> Result<Option<bool>, CliError> {
+    if !std::io::stdin().is_terminal() || !std::io::stderr().is_terminal() {
+        return Ok(None);
+    }
+    eprint!("{question} [y/N] ");
+    let mut answer = String::new();
+    std::io::stdin().read_line(&mut answer).map_err(CliError::failed)?;
+    Ok(Some(matches!(answer.trim().to_lowercase().as_str(), "y" | "yes")))
 }
 
 /// Names the sites that wait, if others have been accepted.

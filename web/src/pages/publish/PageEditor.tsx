@@ -5,7 +5,7 @@ import { getJson, request } from "../../api/http";
 import { useRequest } from "../../lib/hooks";
 import { ActionDialog } from "../../ui/ActionDialog";
 import { Badge, Card, Notice, Pending } from "../../ui/content";
-import { Button, Checkbox, Select } from "../../ui/controls";
+import { Button, Checkbox, Segmented, Select } from "../../ui/controls";
 import { FormError, Input, More, useSubmit } from "../../ui/form";
 import { accept, isWaiting, siteLabel, type Site } from "../sensors/sites";
 import { Preview, type PageSettings } from "./Preview";
@@ -117,6 +117,16 @@ function Fields({ settings, sites, set }: FieldsProps) {
   return (
     <>
       <Input label="Title" value={title} onChange={(title) => set({ title })} required />
+      <div class="field wrapping background">
+        <span>Map</span>
+        <Segmented
+          label="Map"
+          value={map ? "Streets" : "Plain"}
+          options={["Streets", "Plain"]}
+          onChange={(choice) => set({ map: choice === "Streets" ? (map ?? OPENSTREETMAP) : null })}
+        />
+        <span>Streets help visitors to find their home, but the map's provider sees their IP addresses.</span>
+      </div>
       <Input
         label="Text, such as who runs the sensors"
         rows={3}
@@ -136,11 +146,6 @@ function Fields({ settings, sites, set }: FieldsProps) {
         label="Show the names of the sites"
         checked={shows_names}
         onChange={(shows_names) => set({ shows_names })}
-      />
-      <Checkbox
-        label="Show streets (the map's provider then sees each visitor's IP address)"
-        checked={map !== null}
-        onChange={(isShown) => set({ map: isShown ? OPENSTREETMAP : null })}
       />
       <PublicNames {...{ settings, sites, set }} />
       <More>
