@@ -11,10 +11,8 @@ import { button, expect, pixels, region, select, seriousViolations, test as base
 const test = base.extend({ cluster: [({}, use) => Cluster.runSingleNode(use), { scope: "worker" }] });
 
 const [MINUTE_MS, HOUR_MS, DAY_MS] = [60_000, 3_600_000, 86_400_000];
-/** The colours of EPA-454/B-24-002. Of PM2.5, 5 µg/m³ is an AQI of 28, and 100 µg/m³ one of 182. */
-const [GREEN, RED] = ["#00e400", "#ff0000"];
-/** The public page darkens red, so that white numbers are readable on it. */
-const PUBLIC_RED = "#e00000";
+/** The colours of EPA-454/B-24-002, with a darker red. Of PM2.5, 5 µg/m³ is an AQI of 28, and 100 µg/m³ one of 182. */
+const [GREEN, RED] = ["#00e400", "#e00000"];
 /** The ages of enough readings for a NowCast. */
 const AGES_MS = [2 * HOUR_MS, HOUR_MS, 0];
 const POSITIONS = { school: "lat=38.55,lon=-121.76", park: "lat=38.56,lon=-121.73", farm: "lat=38.53,lon=-121.72" };
@@ -372,7 +370,7 @@ test("the public page gives advice, the nearest sensor and a sensor's week, on a
   await page.setViewportSize({ width: 320, height: 300 });
   const link = page.getByRole("link", { name: "Open the full map" });
   await expect(link).toHaveAttribute("href", "/public/shared?lang=en");
-  for (const part of [summary.getByText(/^The higher of/), link]) await expect(part).toBeInViewport({ ratio: 1 });
+  for (const part of [summary.getByText(/^Enjoy your usual/), link]) await expect(part).toBeInViewport({ ratio: 1 });
   await page.goto("about:blank");
   host.close();
 
@@ -390,6 +388,7 @@ test("the public page gives advice, the nearest sensor and a sensor's week, on a
     /^school\d+ s agoAQI 28 · Good$/,
     "farm30 h agoSilent",
   ]);
+  await summary.getByText("Details").click();
   await expect(summary).toContainText("The higher of only 2 sensors (1 more without a value). No calibration");
   await expect(summary).toContainText("It is a good time to be active outdoors.");
   await expect(summary.getByRole("link")).toHaveAttribute("href", /^https:\/\/www\.airnow\.gov\//);
@@ -398,14 +397,14 @@ test("the public page gives advice, the nearest sensor and a sensor's week, on a
   const csv = await page.getByRole("link", { name: /CSV/ }).getAttribute("href");
   expect(await (await fetch(cluster.url + csv)).text()).toContain("school");
   await expect(page.getByText("Positions are rounded to 500 metres")).toBeVisible();
-  await expect.poll(async () => [await hasColor(page, GREEN), await hasColor(page, PUBLIC_RED)]).toEqual([true, false]);
+  await expect.poll(async () => [await hasColor(page, GREEN), await hasColor(page, RED)]).toEqual([true, false]);
   await expectAccessible(page);
   await cluster.writeLines(AGES_MS.map((age_ms) => line("farm", 100, age_ms)));
   // The node reuses the list for ten times as long as it took, and the page then needs two requests to get a new one.
   const refresh = { timeout: 60_000 };
-  await expect.poll(() => hasColor(page, PUBLIC_RED), refresh).toBe(true);
+  await expect.poll(() => hasColor(page, RED), refresh).toBe(true);
   await expect(summary).toContainText(
-    /^AQI 28.*Worse at 1 sensor: Unhealthy\. Near there: .*The median of only 3 sensors\./,
+    /^AQI 28.*Worse near farm: UnhealthyNear there: Limit .*The median of only 3 sensors\./,
   );
 
   const nearest = region(page, "Nearest sensor");
@@ -415,7 +414,7 @@ test("the public page gives advice, the nearest sensor and a sensor's week, on a
   await page.context().grantPermissions(["geolocation"]);
   await page.context().setGeolocation({ latitude: 38.33, longitude: -121.72 });
   await button(nearest, "Find my nearest sensor").click();
-  await expect(nearest).toContainText("farmabout 14 mi awayAQI 182 · UnhealthyIt is too far away");
+  await expect(nearest).toContainText("182 farm 14 mi away UnhealthyIt is too far away");
   // No request has a body or a query, which could hold the position or the nearest sensor.
   expect([...requested].sort()).toEqual([
     "GET /api/v1/map",
@@ -435,7 +434,7 @@ test("the public page gives advice, the nearest sensor and a sensor's week, on a
     AGES_MS.map((age_ms) => `shared,sensor=city,lat=34.05,lon=-118.24 pm25=4 ${Date.now() - age_ms}`),
   );
   await run(cluster, "site shared city --accept");
-  await expect(summary).toContainText("Across this wide area, air quality is typically good", refresh);
+  await expect(summary).toContainText("Air quality is typically good", refresh);
 
   allowedErrors.push(/status of 404/);
   await run(cluster, "publish shared --remove");

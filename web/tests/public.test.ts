@@ -2,10 +2,10 @@
 
 import type { Page } from "@playwright/test";
 import type { IndexScale } from "../src/map/readings";
-import type { Network, PublicSite } from "../src/public/api";
-import { indexTexts } from "../src/public/language";
+import type { Network, PublicSite, Summary } from "../src/public/api";
+import { indexTexts, LANGUAGES } from "../src/public/language";
 import { Cluster } from "./cluster";
-import { button, expect, region, select, test as base } from "./fixtures";
+import { button, expect, region, select, seriousViolations, test as base } from "./fixtures";
 
 const test = base.extend({ cluster: [({}, use) => Cluster.runSingleNode(use), { scope: "worker" }] });
 test.use({ locale: "de-DE", viewport: { width: 360, height: 740 } });
@@ -27,9 +27,9 @@ async function serve(page: Page, air: "clean" | "smoke") {
   const farm = { ...park, id: "farm", name: "Hof", latitude: 48.8, status: "unconfirmed", reading: 1678 };
   const json: Network = { ...structuredClone(published), sites: [{ ...farm, aqi: null, value: null }, park] };
   if (air === "smoke") {
-    park.warning = { kind: "rising", parameter: "PM2.5", value: 150, category: 5 };
+    park.warning = { kind: "rising", parameter: "PM2.5", value: 150, aqi: 225, category: 5 };
     park.may_miss_smoke = false;
-    json.summary.warning = { category: 5, sensors: 1, is_widespread: true };
+    json.summary.warning = { aqi: 225, category: 5, sensors: 1, is_widespread: true };
   }
   await page.route("**/api/v1/public/air", (route) => route.fulfill({ json }));
   await page.evaluate(() => dispatchEvent(new Event("visibilitychange")));
@@ -79,7 +79,7 @@ test("the page follows the browser's language, states errors, and remembers its 
   await select(page, "Sprache").selectOption("Español");
   await expect(region(page, "Sensor más cercano")).toContainText(/Park.*Buena/);
   await page.reload();
-  await expect(region(page, "Sensor más cercano")).toContainText(/ubicación guardadaHof.*Sin confirmar.*Park.*Buena/);
+  await expect(region(page, "Sensor más cercano")).toContainText(/Hof.*Sin confirmar.*Park.*Buena/);
   await button(page, "Olvidar mi ubicación").click();
   expect(await page.evaluate(() => Object.keys(localStorage))).toEqual(["overlay.language"]);
 });
@@ -95,11 +95,99 @@ test("a warning replaces all reassurance, also under a translator and in a frame
     await expect(region(page, name)).toContainText(/AQI 31.*Warning.*Very Unhealthy.*avoid all physical activity/);
     await expect(region(page, name)).not.toContainText(/good|9 times/i);
   }
+  await page.getByText("Details", { exact: true }).click();
   await expect(region(page, "Summary").getByRole("listitem")).toHaveText([/windows/, /filter/, /mask/]);
 
   await page.setViewportSize({ width: 320, height: 300 });
   await page.goto(`${cluster.url}/public/air?embed`);
   for (const text of [/^Warnung/, /nicht muttersprachlich/]) await expect(page.getByText(text)).toBeInViewport();
+});
+
+/** Returns the words on the screen, except those of the map. */
+function visibleWords(): string[] {
+  const words = [document.querySelector("select")!.selectedOptions[0]!.text];
+  const texts = document.createTreeWalker(document.querySelector("main")!, NodeFilter.SHOW_TEXT);
+  while (texts.nextNode()) {
+    const range = document.createRange();
+    range.selectNode(texts.currentNode);
+    const { top, width } = range.getBoundingClientRect();
+    if (width === 0 || top >= innerHeight || texts.currentNode.parentElement!.closest(".map")) continue;
+    words.push(...(range.toString().match(/\S+/g) ?? []));
+  }
+  return words;
+}
+
+test("a phone's first screen answers in at most 45 words, in every situation and language", async ({
+  page,
+  cluster,
+}) => {
+  const rising = (aqi: number, category: number): Partial<PublicSite> => ({
+    warning: { kind: "rising", parameter: "PM2.5", value: 50, aqi, category },
+  });
+  const local = (aqi: number, category: number) => ({ aqi, category, sensors: 1, is_widespread: false });
+  const faulty = { status: "unconfirmed", aqi: null, reading: 1678 };
+  const [GREEN, ORANGE, RED] = ["rgb(0, 228, 0)", "rgb(255, 126, 0)", "rgb(224, 0, 0)"];
+  // Each has the changes of the summary, of the bakery and of the visitor's sensor, and then what the page shows.
+  const situations: [Partial<Summary>, Partial<PublicSite>, Partial<PublicSite>, color: string, text: RegExp][] = [
+    [{ trend: "steady", may_miss_smoke: true }, {}, {}, GREEN, /^AQI 31 Air quality is good\. Steady Enjoy/],
+    [{ aqi: 168, category: 4 }, { aqi: 276 }, { aqi: 160 }, RED, /^AQI 168 Air quality is unhealthy\. Limit/],
+    [
+      { aqi: 168, category: 4, trend: "worsening", warning: local(400, 6) },
+      rising(400, 6),
+      faulty,
+      RED,
+      /^AQI 168 Air quality is unhealthy\. Getting worse Warning near Bakery: Hazardous Limit.*Unconfirmed/,
+    ],
+    [
+      { trend: "worsening", warning: local(120, 3) },
+      { ...rising(120, 3), name: null },
+      { name: null },
+      GREEN,
+      /^AQI 31 Air quality is good\. Getting worse Warning 2\.2 km north of centre: Unhealthy for .* Near there: Children/,
+    ],
+    [
+      { warning: { ...local(120, 3), is_widespread: true } },
+      rising(130, 3),
+      rising(120, 3),
+      ORANGE,
+      /^AQI 120 Air quality is unhealthy for sensitive groups\. Up from AQI 31 Warning near Bakery/,
+    ],
+    [
+      { is_wide: true, trend: "worsening" },
+      { aqi: 697, name: "Fresno - Sierra Skypark" },
+      { name: "Portland Near Road" },
+      GREEN,
+      /^AQI 31 Air quality is typically good\. Getting worse Worse near Fresno .* Near there: Everyone should avoid/,
+    ],
+  ];
+  const park = { ...published.sites[0]!, may_miss_smoke: false };
+  const home = { latitude: park.latitude - 0.02, longitude: park.longitude, accuracy: 20 };
+  await page.addInitScript((home) => localStorage.setItem("overlay.position", home), JSON.stringify(home));
+  await page.setViewportSize({ width: 390, height: 750 });
+  for (const [summary, bakery, own, color, text] of situations) {
+    const json: Network = {
+      ...published,
+      title: "Air in our town",
+      summary: { ...published.summary, sensors: 3, trend: null, may_miss_smoke: false, ...summary },
+      sites: [
+        park,
+        { ...park, id: "bakery", name: "Bakery", latitude: park.latitude + 0.02, ...bakery },
+        { ...park, id: "clinic", name: "Clinic", latitude: home.latitude, ...own },
+      ],
+    };
+    await page.route("**/api/v1/public/air", (route) => route.fulfill({ json }));
+    await page.goto(`${cluster.url}/public/air?lang=en`);
+    await expect(page.locator(".headline .figure")).toHaveCSS("background-color", color);
+    const words = await page.evaluate(visibleWords);
+    expect(words.join(" ").replace("English Air in our town ", "")).toMatch(text);
+    expect(words.length, words.join(" ")).toBeLessThanOrEqual(45);
+    expect(await seriousViolations(page)).toEqual([]);
+    for (const code of Object.keys(LANGUAGES)) {
+      await page.locator("header select").selectOption(code);
+      for (const part of [".headline", ".nearest"]) await expect(page.locator(part)).toBeInViewport({ ratio: 1 });
+      await expect(page.locator(".map")).toBeInViewport({ ratio: 0.5 });
+    }
+  }
 });
 
 test("the bare address leads a visitor to the page, which links to the console", async ({

@@ -2,12 +2,12 @@
 
 import { expect, test } from "@playwright/test";
 import { formatMeasure, scaleOf } from "../src/map/readings";
-import type { Summary } from "../src/public/api";
+import type { Network, PublicSite, Summary } from "../src/public/api";
 import { formatDistance, formatTime, indexTexts, LANGUAGES, locale, negotiate } from "../src/public/language";
-import { describeAir, describeBasis } from "../src/public/wording";
+import { briefAdvice, describeAir, describeBasis, findWorse } from "../src/public/wording";
 
 const TOWN: Summary = {
-  ...{ aqi: 20, category: 1, trend: null, worst_category: 1, worst_sensors: 30, is_wide: false },
+  ...{ aqi: 20, category: 1, trend: null, is_wide: false },
   ...{ sensors: 30, calibrated: 0, corrected: 0, warning: null, may_miss_smoke: false },
 };
 
@@ -48,32 +48,36 @@ test("distances are in miles only if they suit the visitor and the place", () =>
   expect(formatDistance(3.5, "America/Denver")).toBe("3,5 km");
 });
 
-test("a warning replaces the category and the trend", () => {
-  const warning = { category: 4, sensors: 1, is_widespread: false };
-  for (const category of [1, null]) {
-    expect(air({ category, warning, sensors: 5, trend: "improving" })).toBe(
-      "Warning for 1 sensor: the latest readings reach the level “Unhealthy”.",
-    );
+test("every category of every index has one short sentence of advice", () => {
+  for (const [name, { categories }] of Object.entries(LANGUAGES.en!.indices)) {
+    for (const at of categories.keys()) expect(briefAdvice({ name }, at + 1)).toMatch(/^(\S+ ){1,8}\S+\.$/);
   }
 });
 
-test("an isolated warning does not hide the category of a large network", () => {
-  const warning = { category: 4, sensors: 1, is_widespread: false };
-  expect(air({ warning, sensors: 20 })).toMatch(/^Warning for 1 sensor: .* Elsewhere: Air quality is good\.$/);
-  expect(air({ warning, sensors: 19 })).not.toContain("good");
+test("a place is named only if the median would wrongly reassure there", () => {
+  const categories = [0, 51, 101, 151, 201, 301].map((from) => ({ from, name: "", color: "#000000", advice: "" }));
+  const scale = { name: "us", categories };
+  const steady = (aqi: number) => ({ aqi, warning: null }) as PublicSite;
+  const warned = (kind: string, aqi: number) => ({ aqi: 20, warning: { kind, aqi } }) as PublicSite;
+  const warning = { aqi: 180, category: 4, sensors: 2, is_widespread: false };
+  const find = (summary: Partial<Summary>, ...sites: PublicSite[]) =>
+    findWorse({ summary: { ...TOWN, ...summary }, scale } as Network, sites);
+
+  expect(find({ category: 1 }, steady(20), steady(100))).toBeUndefined();
+  expect(find({ category: 4 }, steady(160), steady(276))).toBeUndefined();
+  expect(find({ category: 2 }, steady(60), steady(101))).toEqual({ site: 1, category: 3, others: 0, isWarning: false });
+  expect(find({ category: 3 }, steady(120), steady(201))).toMatchObject({ site: 1, category: 5 });
+  const sites = [warned("nearby", 250), warned("rising", 120), warned("rising", 180)];
+  expect(find({ warning }, ...sites)).toEqual({ site: 2, category: 4, others: 2, isWarning: true });
 });
 
-test("the headline names the category and a known trend, and an old one is in the past tense", () => {
+test("the headline names the category, and an old one is in the past tense", () => {
   expect(air({})).toBe("Air quality is good.");
-  expect(air({ trend: "worsening" })).toBe("Air quality is good but getting worse.");
-  expect(air({ category: 3, trend: "improving" })).toBe(
-    "Air quality is unhealthy for sensitive groups, but improving.",
-  );
-  expect(air({ category: 2, trend: "steady", sensors: 1 })).toBe("At one sensor, air quality is moderate and steady.");
+  expect(air({ category: 2, sensors: 1 })).toBe("At one sensor, air quality is moderate.");
   expect(air({}, "uk")).toBe("Air pollution is low.");
   expect(air({}, "canada")).toBe("The health risk from the air is low.");
   const time = formatTime(Date.parse("2024-07-01T02:05Z"), "America/Los_Angeles");
-  expect(air({ trend: "improving" }, "us", time)).toMatch(/^On Sun,? 7:05\sPM PDT, air quality was good\.$/);
+  expect(air({}, "us", time)).toMatch(/^On Sun,? 7:05\sPM PDT, air quality was good\.$/);
 });
 
 test("the basis counts the sensors and their calibrations", () => {

@@ -1,24 +1,31 @@
-// Answers whether the air is safe: the category of the area, its trend, the health advice, and what they rest on.
+// Answers whether the air is safe: the category of the area, one sentence of advice, and any place where that does not hold.
 
-import { MoveRight, TrendingDown, TrendingUp, TriangleAlert } from "lucide-preact";
-import { Swatch } from "../map/Legend";
-import { formatMeasure } from "../map/readings";
+import { ChevronRight, MoveRight, TrendingDown, TrendingUp, TriangleAlert } from "lucide-preact";
+import { formatMeasure, type Scale } from "../map/readings";
 import { now, timeZoneOf, type Network } from "./api";
-import { fill, formatTime, indexTexts, plural, texts } from "./language";
+import { fill, formatTime, indexTexts, texts } from "./language";
 import type { Sensors } from "./sensors";
-import { describeAir, describeBasis } from "./wording";
+import { briefAdvice, describeAir, describeBasis, findWorse, isHarmful, type Worse } from "./wording";
 
 /** An older response is described in the past tense. */
 const PRESENT_MS_MAX = 15 * 60_000;
 /** The arrows follow the index beside them. */
 const ARROWS = { improving: TrendingDown, steady: MoveRight, worsening: TrendingUp };
 
-export function Headline({ network, sensors }: { network: Network; sensors: Sensors }) {
+interface HeadlineProps {
+  network: Network;
+  sensors: Sensors;
+  onSelect: (site: number) => void;
+}
+
+export function Headline({ network, sensors, onSelect }: HeadlineProps) {
   const { summary, generated_at } = network;
   const { warning } = summary;
   const { sites, scale } = sensors;
   const { headline, error } = texts();
-  const category = warning?.category ?? summary.category;
+  // When smoke has reached most of the area, its latest readings are the area's air, and the index would reassure.
+  const isSudden = warning !== null && (warning.is_widespread || summary.category === null);
+  const { aqi, category } = isSudden ? warning : summary;
   if (category === null || !sites.some((site) => site.aqi !== null || site.warning)) {
     return (
       <section class="card headline" aria-label={headline.title}>
@@ -38,63 +45,88 @@ export function Headline({ network, sensors }: { network: Network; sensors: Sens
   const index = indexTexts(network.scale);
   const isStale = now() - generated_at > PRESENT_MS_MAX;
   const staleTime = isStale ? formatTime(generated_at, timeZoneOf(network)) : undefined;
-  const Icon = warning ? TriangleAlert : !isStale && summary.trend && ARROWS[summary.trend];
-  const isLocalWarning = warning && !warning.is_widespread;
-  const scope = isLocalWarning ? headline.nearThere : summary.is_wide || isStale ? headline.atThatLevel : "{advice}";
-  const worst = summary.worst_category ?? category;
-  // The advice for the area would not protect the people near such sensors.
-  const isMuchWorse = worst > category + 1 || (isHarmful(worst) && !isHarmful(category));
-  const { color, ink } = scale.classes[category - 1]!;
-  const figure = summary.aqi === null ? "?" : formatMeasure(summary.aqi, scale, String);
-
-  function isHarmful(category: number | null) {
-    return category !== null && scale.classes[category - 1]!.hasHalo;
-  }
-  function advise(text: string, category: number) {
-    return fill(text, { advice: index.categories[category - 1]!.advice });
-  }
+  const worse = findWorse(network, sites);
+  // Beside a place with harmful air, the only advice must not be to go outdoors.
+  const isLocal = worse !== undefined && !isHarmful(network.scale, category);
+  const advised = isLocal ? worse.category : category;
+  const scope = isLocal ? headline.nearThere : isStale ? headline.atThatLevel : "{advice}";
   return (
-    <section
-      class={warning ? "card headline warned" : "card headline"}
-      aria-label={headline.title}
-      style={{ "--fill": color, "--ink": ink }}
-    >
+    <section class="card headline" aria-label={headline.title} style={colorsOf(scale, category - 1)}>
       <p class="figure">
-        <span>{scale.label}</span> <strong>{figure}</strong>
-        {Icon && <Icon aria-hidden="true" />}
+        <span>{scale.label}</span> <strong>{formatMeasure(aqi!, scale, String)}</strong>
       </p>
-      <h2 aria-live="polite">
-        <span>{describeAir(summary, index, staleTime)}</span>
-      </h2>
+      <div class="verdict">
+        <h2 aria-live="polite">
+          <span>{describeAir({ ...summary, category }, index, staleTime)}</span>
+        </h2>
+        {!isStale && <Trend {...{ network, scale, isSudden }} />}
+      </div>
+      <div aria-live="polite">
+        {worse && <Place {...{ sensors, worse, onSelect }} others={isSudden ? 0 : worse.others} />}
+      </div>
       <p class="advice">
-        {advise(scope, category)}{" "}
-        {isLocalWarning && isHarmful(summary.category) && `${advise(headline.elsewhere, summary.category!)} `}
-        {summary.may_miss_smoke && !warning && `${texts().warning.isolated} `}
-        <span class="note">
-          {headline.source}{" "}
-          <a href={network.scale.advice_url} target="_blank" rel="noreferrer">
-            {index.source}
-          </a>
-        </span>
+        {fill(scope, { advice: briefAdvice(network.scale, advised) })}{" "}
+        {summary.may_miss_smoke && !worse && texts().warning.unsure}
       </p>
-      {worst > category && (
-        <p class="worse">
-          <Swatch scale={scale} index={worst - 1} />
-          <strong>
-            {plural(headline.worse, summary.worst_sensors, { category: scale.classes[worst - 1]!.label })}
-          </strong>{" "}
-          {isMuchWorse && <span class="detail">{advise(headline.nearThere, worst)}</span>}
+      <details>
+        <summary>{headline.details}</summary>
+        <p>
+          {fill(scope, { advice: index.categories[advised - 1]!.advice })}{" "}
+          <span class="note">
+            {headline.source}{" "}
+            <a href={network.scale.advice_url} target="_blank" rel="noreferrer">
+              {index.source}
+            </a>
+          </span>
         </p>
-      )}
-      {2 * Math.max(category, worst) > scale.classes.length && <SmokeActions />}
-      {summary.sensors > 0 && (
-        <p class="note basis">
+        {2 * Math.max(category, worse?.category ?? 0) > scale.classes.length && <SmokeActions />}
+        <p class="note">
           {warning && `${texts().warning.delay} `}
-          {describeBasis(summary, sites.length)}{" "}
-          <span class="detail">{sites.some((site) => site.value_low !== null) ? error.choose : error.unknown}</span>
+          {summary.sensors > 0 && `${describeBasis(summary, sites.length)} `}
+          {sites.some((site) => site.value_low !== null) ? error.choose : error.unknown}
         </p>
-      )}
+      </details>
     </section>
+  );
+}
+
+/** Returns the CSS variables with the colours of a class, if it has any. */
+export function colorsOf(scale: Scale, index: number) {
+  return { "--fill": scale.classes[index]?.color, "--ink": scale.classes[index]?.ink };
+}
+
+function Trend({ network, scale, isSudden }: { network: Network; scale: Scale; isSudden: boolean }) {
+  const { aqi } = network.summary;
+  const trend = isSudden ? "worsening" : network.summary.trend;
+  if (trend === null || aqi === null) return null;
+  const Arrow = ARROWS[trend];
+  const figure = `${scale.label} ${formatMeasure(aqi, scale, String)}`;
+  return (
+    <p class="trend">
+      <Arrow aria-hidden="true" />
+      {isSudden ? fill(texts().trend.sudden, { figure }) : texts().trend[trend]}
+    </p>
+  );
+}
+
+interface PlaceProps extends Omit<HeadlineProps, "network"> {
+  worse: Worse;
+  others: number;
+}
+
+/** Names the worst place, and opens its sensor. */
+function Place({ sensors, worse, others, onSelect }: PlaceProps) {
+  const { headline } = texts();
+  const { name, isUnnamed } = sensors.places[worse.site]!;
+  const place = isUnnamed ? name.replace(/^\D/, (first) => first.toLowerCase()) : fill(headline.near, { name });
+  const category = sensors.scale.classes[worse.category - 1]!.label;
+  return (
+    <button class="place" style={colorsOf(sensors.scale, worse.category - 1)} onClick={() => onSelect(worse.site)}>
+      {worse.isWarning && <TriangleAlert aria-hidden="true" />}
+      <span>{fill(worse.isWarning ? headline.warning : headline.worse, { place, category })}</span>
+      {others > 0 && <small>{fill(headline.others, { count: others })}</small>}
+      <ChevronRight aria-hidden="true" />
+    </button>
   );
 }
 

@@ -3,13 +3,14 @@
 // The position never leaves the browser. The sensor is not opened, nor the map moved, until the visitor chooses it,
 // because the requests for its history and for tiles would reveal the neighbourhood.
 
-import { LocateFixed } from "lucide-preact";
+import { LocateFixed, X } from "lucide-preact";
 import { useMemo, useState } from "preact/hooks";
 import { stored } from "../lib/stored";
+import { formatMeasure } from "../map/readings";
 import type { Network } from "./api";
-import { fill, formatDistance, indexTexts, texts, type Texts } from "./language";
-import { SensorButton } from "./SensorList";
-import { distance_km, type Point, type Sensors } from "./sensors";
+import { colorsOf } from "./Headline";
+import { fill, formatDistance, texts } from "./language";
+import { describeSensor, distance_km, type Point, type Sensors } from "./sensors";
 
 /** Beyond this distance, the page warns that the sensor may measure other air. */
 const NEAR_KM_MAX = 10;
@@ -29,8 +30,8 @@ interface NearestProps {
 export function Nearest({ network, sensors, onSelect }: NearestProps) {
   const position = saved.value;
   const words = texts().nearest;
-  const [state, setState] = useState<keyof Texts["nearest"]>("private");
-  const { places, measures, classes } = sensors;
+  const [state, setState] = useState<"insecure" | "locating" | "denied" | "failed" | "found">();
+  const { places, measures } = sensors;
   const nearest = useMemo(() => position && findNearest(sensors, position), [position, places, measures]);
   const unconfirmed = position && findUnconfirmed(sensors, position, Math.min(nearest?.km ?? Infinity, NEAR_KM_MAX));
 
@@ -48,21 +49,18 @@ export function Nearest({ network, sensors, onSelect }: NearestProps) {
   }
   function forget() {
     saved.value = null;
-    setState("private");
+    setState(undefined);
   }
 
+  /** Answers a press of the button. A returning visitor has read the caveats. */
   function describeResult(): string {
-    if (!position) return words[state];
-    if (!nearest) return texts().headline.noValues;
-    const { summary } = network;
+    if (!state) return "";
+    if (state !== "found") return words[state];
+    if (!position || !nearest) return texts().headline.noValues;
     const notes = [];
-    const category = classes[nearest.site]!;
-    // Milder advice must not contradict a warning.
-    const needsAdvice = summary.warning ? category + 1 >= summary.warning.category : category + 1 !== summary.category;
     if (nearest.km > NEAR_KM_MAX) notes.push(words.far);
-    else if (needsAdvice || sensors.sites[nearest.site]!.warning)
-      notes.push(indexTexts(network.scale).categories[category]!.advice);
-    if (sensors.sites[nearest.site]!.may_miss_smoke && !summary.may_miss_smoke) notes.push(texts().warning.isolated);
+    if (sensors.sites[nearest.site]!.may_miss_smoke && !network.summary.may_miss_smoke)
+      notes.push(texts().warning.unsure);
     if (position.accuracy > ACCURACY_M_MAX) {
       notes.push(fill(words.inaccurate, { distance: formatDistance(position.accuracy / 1000, network.time_zone) }));
     }
@@ -70,37 +68,51 @@ export function Nearest({ network, sensors, onSelect }: NearestProps) {
   }
 
   return (
-    <section class="card nearest" aria-label={words.title} aria-live="polite">
-      <h2>{!nearest ? words.question : state === "found" ? words.found : words.saved}</h2>
-      {unconfirmed && (
-        <>
-          <SensorButton
-            {...{ sensors, onSelect }}
-            site={unconfirmed.site}
-            note={describeDistance(unconfirmed.km, network)}
-          />
-          <p class="note">{texts().sensor.unconfirmed}</p>
-        </>
-      )}
-      {nearest ? (
-        <SensorButton {...{ sensors, onSelect }} site={nearest.site} note={describeDistance(nearest.km, network)} />
-      ) : (
-        <button class="button primary" onClick={locate}>
-          <LocateFixed aria-hidden="true" />
-          {words.find}
+    <section class="nearest" aria-label={words.title} aria-live="polite">
+      <div class="card">
+        {unconfirmed && <Neighbour {...{ network, sensors, onSelect }} {...unconfirmed} />}
+        {nearest ? (
+          <Neighbour {...{ network, sensors, onSelect }} {...nearest} />
+        ) : (
+          <button class="locate" title={words.private} onClick={locate}>
+            <LocateFixed aria-hidden="true" />
+            {words.find}
+          </button>
+        )}
+      </div>
+      {position && (
+        <button class="button quiet icon" aria-label={words.forget} title={words.forget} onClick={forget}>
+          <X />
         </button>
       )}
       <p class="note">{describeResult()}</p>
-      {position && (
-        <button class="action" onClick={forget}>
-          {words.forget}
-        </button>
-      )}
     </section>
   );
 }
 
-/** Of the sensors that share a position, returns the worst, which the map shows. */
+/** Shows a sensor as its marker does, with its category and its distance. */
+function Neighbour({ network, sensors, onSelect, site, km }: NearestProps & { site: number; km: number }) {
+  const { scale, classes, measures, places } = sensors;
+  const style = scale.classes[classes[site]!];
+  const figure = Number.isNaN(measures[site]) ? "!" : formatMeasure(measures[site]!, scale, String);
+  return (
+    <button class="sensor" onClick={() => onSelect(site)}>
+      <span class="figure" style={colorsOf(scale, classes[site]!)}>
+        {style ? figure : "?"}
+      </span>{" "}
+      <strong class="truncate">{places[site]!.isUnnamed ? texts().nearest.title : places[site]!.name}</strong>{" "}
+      {style && (
+        <span class="note distance">
+          <LocateFixed aria-hidden="true" />
+          {describeDistance(km, network)}
+        </span>
+      )}{" "}
+      <span class="note reading">{style ? (style.shortLabel ?? style.label) : describeSensor(sensors, site)}</span>
+    </button>
+  );
+}
+
+/** Of the sensors that share a position, returns the worst. */
 function findNearest({ places, classes, measures }: Sensors, from: Point): { site: number; km: number } | undefined {
   function isWorse(a: number, b: number) {
     return (classes[a]! - classes[b]! || measures[a]! - measures[b]!) > 0;

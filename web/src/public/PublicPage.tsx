@@ -86,35 +86,33 @@ function Whole({ network }: { network: Network }) {
   const sensors = useSensors(network);
   const [selected, select] = useSelected(network);
   const { page } = texts();
-  const side = useRef<HTMLDivElement>(null);
+  const parts = useRef<HTMLDivElement>(null);
   function onSelect(site: number | undefined) {
     if (site === selected) return;
     select(site);
     // The control that had the keyboard focus is replaced. On a phone, this also scrolls to the details.
     const options = { preventScroll: site === undefined };
-    requestAnimationFrame(() => side.current?.querySelector<HTMLElement>(".panel h2")?.focus(options));
+    requestAnimationFrame(() => parts.current?.querySelector<HTMLElement>(".panel h2")?.focus(options));
   }
   return (
     <>
-      <div class="sensors">
-        <div class="stack">
-          <Headline {...{ network, sensors }} />
+      <div ref={parts} class="sensors">
+        <div class="glance">
+          <Headline {...{ network, sensors, onSelect }} />
+          {network.sites.length > 0 && <Nearest {...{ network, sensors, onSelect }} />}
           <MapCard {...{ network, sensors, selected, onSelect }} />
         </div>
-        <div ref={side} class="stack">
-          {network.text && <About text={network.text} />}
-          {network.sites.length > 0 && <Nearest {...{ network, sensors, onSelect }} />}
-          {selected === undefined ? (
-            <SensorList {...{ sensors, onSelect }} />
-          ) : (
-            <SensorDetails {...{ network, sensors }} site={selected} onClose={() => onSelect(undefined)} />
-          )}
-        </div>
+        {selected === undefined ? (
+          <SensorList {...{ sensors, onSelect }} />
+        ) : (
+          <SensorDetails {...{ network, sensors }} site={selected} onClose={() => onSelect(undefined)} />
+        )}
       </div>
+      {network.text && <About text={network.text} />}
       <footer class="note">
         <p>
-          {sensors.scale.title}. {!!network.grid_m && fill(page.grid, { metres: network.grid_m })} {page.shared}{" "}
-          {texts().language.unreviewed}{" "}
+          {sensors.scale.title}. {!!network.grid_m && fill(page.grid, { metres: network.grid_m })}{" "}
+          {texts().nearest.private} {texts().language.unreviewed}{" "}
           <a href="/assets/licenses.txt" target="_blank">
             {page.licences}
           </a>{" "}
@@ -137,7 +135,7 @@ function Embed({ network }: { network: Network }) {
     <>
       <div class="sensors">
         <div class="scroll" tabIndex={0} role="group" aria-label={page.advice}>
-          <Headline {...{ network, sensors }} />
+          <Headline {...{ network, sensors, onSelect }} />
         </div>
         <MapCard {...{ network, sensors, selected, onSelect }} />
       </div>
@@ -187,23 +185,20 @@ function MapCard({ network, sensors, selected, onSelect }: MapCardProps) {
 /** Shows the operator's text, in which blank lines separate paragraphs, and web addresses are links. */
 function About({ text }: { text: string }) {
   return (
-    <section class="card about" aria-label={texts().page.about}>
-      <div class="scroll" tabIndex={0}>
-        <h2>{texts().page.about}</h2>
-        {text.split(/\n\s*\n/).map((paragraph, index) => (
-          <p key={index}>
-            {paragraph.split(ADDRESS).map((part, at) =>
-              at % 2 === 0 ? (
-                part
-              ) : (
-                <a href={part} target="_blank" rel="noreferrer">
-                  {part}
-                </a>
-              ),
-            )}
-          </p>
-        ))}
-      </div>
+    <section class="about" aria-label={texts().page.about}>
+      {text.split(/\n\s*\n/).map((paragraph, index) => (
+        <p key={index}>
+          {paragraph.split(ADDRESS).map((part, at) =>
+            at % 2 === 0 ? (
+              part
+            ) : (
+              <a href={part} target="_blank" rel="noreferrer">
+                {part}
+              </a>
+            ),
+          )}
+        </p>
+      ))}
     </section>
   );
 }

@@ -53,7 +53,7 @@ export function SensorDetails({ network, sensors, site, onClose }: DetailsProps)
         </div>
         {status === "unconfirmed" && <p>{sensor.unconfirmed}</p>}
         {advice && <p>{advice}</p>}
-        {advice && air.may_miss_smoke && <p>{texts().warning.isolated}</p>}
+        {advice && air.may_miss_smoke && <p>{`${texts().warning.isolated} ${texts().warning.unsure}`}</p>}
         {warning && (
           <p class="notice warn">
             {fill(texts().warning.chart, { reading: describeReading(warning.parameter, warning.value, "µg/m³") })}

@@ -55,7 +55,12 @@ export function SensorList({ sensors, onSelect }: ListProps) {
         <ul class="list">
           {matches.slice(0, limit).map((site) => (
             <li key={sensors.sites[site]!.id}>
-              <SensorButton {...{ sensors, site, onSelect }} note={describeAge(sensors, site)} />
+              <button class="sensor" onClick={() => onSelect(site)}>
+                <Swatch scale={sensors.scale} index={classes[site]!} />
+                <span class="truncate">{places[site]!.name}</span>
+                <span class="note">{describeAge(sensors, site)}</span>
+                <span class="note reading">{describeSensor(sensors, site)}</span>
+              </button>
             </li>
           ))}
         </ul>
@@ -66,16 +71,5 @@ export function SensorList({ sensors, onSelect }: ListProps) {
         )}
       </div>
     </section>
-  );
-}
-
-export function SensorButton({ sensors, site, note, onSelect }: ListProps & { site: number; note: string }) {
-  return (
-    <button class="sensor" onClick={() => onSelect(site)}>
-      <Swatch scale={sensors.scale} index={sensors.classes[site]!} />
-      <span class="truncate">{sensors.places[site]!.name}</span>
-      <span class="note">{note}</span>
-      <span class="note reading">{describeSensor(sensors, site)}</span>
-    </button>
   );
 }

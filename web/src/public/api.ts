@@ -28,7 +28,7 @@ export interface PublicSite {
   reading: number | null;
   unit: string | null;
   /** The latest readings of this site or of those nearby, in µg/m³, if they are much worse than `aqi`. */
-  warning: { kind: "rising" | "nearby"; parameter: string; value: number; category: number } | null;
+  warning: { kind: "rising" | "nearby"; parameter: string; value: number; aqi: number; category: number } | null;
 }
 
 /** Describes the rated sites, which are those with an index. Categories count from 1. */
@@ -41,13 +41,11 @@ export interface Summary {
   /** The sites that are calibrated against a monitor, and the others that have a general correction. */
   calibrated: number;
   corrected: number;
-  worst_category: number | null;
-  worst_sensors: number;
   /** Whether the sites are too far apart to share their air. */
   is_wide: boolean;
   may_miss_smoke: boolean;
-  /** The sites whose warning is worse than `category`. They need not be rated. */
-  warning: { category: number; sensors: number; is_widespread: boolean } | null;
+  /** The warnings that are worse than `category`. If they are widespread, this is the median of the latest levels. */
+  warning: { aqi: number; category: number; sensors: number; is_widespread: boolean } | null;
 }
 
 export interface Network {

@@ -18,8 +18,6 @@ import { fill, formatAge, formatDistance, indexTexts, locale, number, texts } fr
 /** The mean radius of the Earth. */
 const EARTH_KM = 6371;
 const RADIANS = Math.PI / 180;
-/** Black is hard to read on pure red, and white has too little contrast with it. */
-const READABLE_RED = "#e00000";
 
 export type Point = Pick<PublicSite, "latitude" | "longitude">;
 
@@ -27,7 +25,7 @@ export type Point = Pick<PublicSite, "latitude" | "longitude">;
 export interface Sensors {
   sites: PublicSite[];
   places: MapSite[];
-  /** The index, or NaN if there is none or the site has a warning. */
+  /** The index, or that of the latest readings if they are rising. It is NaN if neighbours give the category. */
   measures: number[];
   /** The category from 0, `SILENT` or `UNUSABLE`. The category of a warning replaces that of the index. */
   classes: Int8Array;
@@ -44,7 +42,7 @@ export function useSensors(network: Network): Sensors {
     [network.sites],
   );
   const places = useMemo(() => toPlaces(network), [placesKey, locale.value]);
-  const measures = sites.map(({ aqi, warning }) => (warning ? NaN : (aqi ?? NaN)));
+  const measures = sites.map(measure);
   const classes = Int8Array.from(sites, (site) => classify(site, scale));
   const markers = useMemo(() => ({ measures, classes }), [measures.join(), classes.join()]);
   return { sites, places, ...markers, scale, units: network.unit_symbols };
@@ -56,6 +54,11 @@ function expire(site: PublicSite, { generated_at, fresh_max_ms }: Network): Publ
   if (site.last_seen >= fresh_ms) return site;
   const warning = generated_at >= fresh_ms ? site.warning : null;
   return { ...site, status: "silent", aqi: null, value: null, reading: null, warning };
+}
+
+function measure({ aqi, warning }: PublicSite): number {
+  if (warning) return warning.kind === "rising" ? warning.aqi : NaN;
+  return aqi ?? NaN;
 }
 
 function classify({ status, aqi, warning }: PublicSite, scale: Scale): number {
@@ -70,7 +73,6 @@ function translateScale(index: IndexScale): Scale {
   const categories = index.categories.map((category, at) => ({
     ...category,
     name: words.categories[at]!.name,
-    color: category.color === "#FF0000" ? READABLE_RED : category.color,
   }));
   const scale = scaleOf({ ...index, label: words.label, categories });
   return {
@@ -89,7 +91,12 @@ export function describeSensor({ sites, classes, scale, units }: Sensors, site: 
   if (status === "unconfirmed" && reading !== null)
     parts.push(describeReading(parameter!, reading, unitSymbol(unit ?? "", units)));
   const category = scale.classes[warning ? warning.category - 1 : classes[site]!]?.label;
-  if (category) parts.push(warning ? fill(texts().warning[warning.kind], { category }) : category);
+  if (warning) {
+    const figure = formatMeasure(warning.aqi, scale, String);
+    parts.push(fill(texts().warning[warning.kind], { category: `${category} (${figure})` }));
+  } else if (category) {
+    parts.push(category);
+  }
   return parts.join(" · ");
 }
 

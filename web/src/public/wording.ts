@@ -1,40 +1,64 @@
 // Puts the summary of an area into words that claim no more than the sensors show.
 
 import { capitalize } from "../lib/format";
-import type { Summary } from "./api";
-import { fill, plural, texts, type IndexTexts } from "./language";
+import type { Network, PublicSite, Summary } from "./api";
+import { fill, plural, texts, type IndexTexts, type Texts } from "./language";
 
 /** With fewer sensors than this, the page says that they are few. */
 const SENSORS_MIN = 5;
-/** Warnings at up to this share of the sensors, such as from a barbecue, do not hide the category of the area. */
-const ISOLATED_SHARE_MAX = 0.05;
+/** The sentence that stands for the agency's advice in each category. */
+const BRIEFS: Record<string, (keyof Texts["advice"])[]> = {
+  us: ["usual", "few", "sensitive", "limit", "avoid", "none"],
+  eu: ["usual", "usual", "few", "sensitive", "sensitive", "limit"],
+  uk: ["usual", "few", "sensitive", "limit"],
+  india: ["usual", "few", "sensitive", "limit", "avoid", "none"],
+  canada: ["usual", "few", "sensitive", "limit"],
+};
 
-/**
- * Returns a sentence such as `Air quality is good but getting worse.` A warning replaces the category and the trend.
- * `staleTime` is the time of the summary, if it is too old to describe the present.
- */
-export function describeAir(summary: Summary, index: IndexTexts, staleTime?: string): string {
-  const { subject, categories } = index;
-  const { warning } = summary;
-  if (warning) {
-    const category = categories[warning.category - 1]!.name;
-    if (staleTime) return fill(texts().warning.past, { category, time: staleTime });
-    const sentence = plural(texts().warning.area, warning.sensors, { category });
-    if (warning.sensors > ISOLATED_SHARE_MAX * summary.sensors) return sentence;
-    const area = describeAir({ ...summary, warning: null }, index);
-    return `${sentence} ${fill(texts().headline.elsewhere, { advice: area })}`;
-  }
-  if (summary.category === null) return texts().headline.unknown;
-  const { level } = categories[summary.category - 1]!;
+/** Returns a sentence such as `Air quality is good.` `staleTime` is the time of the summary, if that is old. */
+export function describeAir(summary: Summary, { subject, categories }: IndexTexts, staleTime?: string): string {
+  const { level } = categories[summary.category! - 1]!;
   const place = summary.sensors === 1 ? "single" : summary.is_wide ? "wide" : "area";
-  if (staleTime) return capitalize(fill(texts().past[place], { subject, level, time: staleTime }));
-  return capitalize(fill(texts().present[place], { subject, level, trend: describeTrend(summary) }));
+  return capitalize(fill(texts()[staleTime ? "past" : "present"][place], { subject, level, time: staleTime ?? "" }));
 }
 
-function describeTrend({ trend, category }: Summary): string {
-  if (trend === "worsening" && category === 1) return texts().trend.butWorsening;
-  if (trend === "improving" && category! > 2) return texts().trend.butImproving;
-  return trend ? texts().trend[trend] : "";
+/** Returns one short sentence of advice for a category, which counts from 1. */
+export function briefAdvice({ name }: { name: string }, category: number): string {
+  return texts().advice[BRIEFS[name]![category - 1]!];
+}
+
+/** Returns whether the advice for a category is more than a hint for very sensitive people. */
+export function isHarmful({ name }: { name: string }, category: number): boolean {
+  return BRIEFS[name]!.indexOf("few") + 1 < category;
+}
+
+/** The worst of the places for which the median index would wrongly reassure. */
+export interface Worse {
+  site: number;
+  category: number;
+  /** The number of other such places. */
+  others: number;
+  isWarning: boolean;
+}
+
+/** Finds the sites that have a warning, or an index whose advice is much stricter than that of the median. */
+export function findWorse({ summary, scale }: Network, sites: PublicSite[]): Worse | undefined {
+  const median = summary.category ?? 0;
+  const found = [];
+  for (const [site, { aqi, warning }] of sites.entries()) {
+    const level = warning?.aqi ?? aqi ?? NaN;
+    const category = scale.categories.filter(({ from }) => level >= from).length;
+    const isWarning = warning !== null && summary.warning !== null && category > median;
+    const isMuchWorse =
+      aqi !== null && isHarmful(scale, category) && (category > median + 1 || !isHarmful(scale, median));
+    // The place to name is one that has measured the air itself.
+    const isInferred = Number(warning?.kind === "nearby");
+    if (isWarning || isMuchWorse) found.push({ site, level, category, isWarning, isInferred });
+  }
+  const [worst] = found.sort((a, b) => a.isInferred - b.isInferred || b.level - a.level);
+  if (!worst) return undefined;
+  const isWarning = found.some((place) => place.isWarning);
+  return { site: worst.site, category: worst.category, others: found.length - 1, isWarning };
 }
 
 /** Says how many of the `total` sensors the summary rests on, how they are calibrated, and what they cannot tell. */
