@@ -102,13 +102,13 @@ function Whole({ network }: { network: Network }) {
           {network.sites.length > 0 && <Nearest {...{ network, sensors, onSelect }} />}
           <MapCard {...{ network, sensors, selected, onSelect }} />
         </div>
+        {network.text && <About text={network.text} />}
         {selected === undefined ? (
           <SensorList {...{ sensors, onSelect }} />
         ) : (
           <SensorDetails {...{ network, sensors }} site={selected} onClose={() => onSelect(undefined)} />
         )}
       </div>
-      {network.text && <About text={network.text} />}
       <footer class="note">
         <p>
           {sensors.scale.title}. {!!network.grid_m && fill(page.grid, { metres: network.grid_m })}{" "}
