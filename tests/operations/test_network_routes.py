@@ -73,8 +73,30 @@ def test_operations_have_the_permissions_of_their_caller(cluster):
         assert call(cluster, f"{route}/air", reader, {"site_id": "park"}) == 403
         assert call(cluster, f"{route}/old", partner, {"site_id": "park"}) == 403
     # The reader sees the added table only through the views.
-    [parameter] = call(cluster, "parameters/air", reader)
-    assert [scan["table"] for scan in parameter["scans"]] == ['"air_hourly"']
+    [own] = call(cluster, "series/air", reader, {"part": "parameters"})
+    assert [part["table"] for part in own["parts"]] == ["air"]
+    readings = call(cluster, "series/air", reader, {"part": "readings", "parameter": own, "site": "park"})
+    assert len(readings["hours"]["time_ms"]) == 4
+    [whole] = call(cluster, "series/air", cluster.writer, {"part": "parameters"})
+    overview = {"part": "overview", "parameter": whole}
+    assert len(call(cluster, "series/air", cluster.writer, overview)["sites"]) == 2
+    callers = [("air", None), ("air", partner), ("old", partner), ("air", reader)]
+    assert [call(cluster, f"series/{table}", token, overview) for table, token in callers] == [401, 403, 400, 400]
+    plain = {"part": "overview", "columns": {"name": "sensor", "value": "pm25"}, "parameter": {"name": "pm25"}}
+    assert [site["key"] for site in call(cluster, "series/old", partner, plain)["sites"]] == ["park"]
+    assert call(cluster, "series/old", reader, plain) == 403
+
+
+def test_series_rejects_a_parameter_that_the_node_did_not_describe(cluster):
+    def status(name="PM2.5", count=1, values=(0,)):
+        parts = [{"table": "air", "unit": "", "values": values, "variants": []}] * count
+        result = call(cluster, "series/air", cluster.writer, {"part": "current", "parameter": {"name": name, "parts": parts}})
+        return result if isinstance(result, int) else 200
+
+    assert [status(values=values) for values in ([0], [1], [])] == [200, 400, 400]
+    assert [status(count=count) for count in (256, 257)] == [200, 400]
+    assert [status(name="x" * length) for length in (1024, 1025)] == [200, 400]
+    assert status(name="unknown", count=0) == 400
 
 
 def test_a_repair_ends_the_flags_of_a_failed_channel_and_stays_out_of_reports(cluster):

@@ -1,7 +1,7 @@
 // Tests the Air page on small tables whose readings have a known AQI.
 
 import type { Page } from "@playwright/test";
-import { button, expect, pixels, region, runSql, select, test } from "./fixtures";
+import { button, expect, pixels, region, runSql, select, seriousViolations, test } from "./fixtures";
 
 const MARKUP = "<img src=x onerror=alert(1)><b>O'Hare</b>";
 /** The colours of EPA-454/B-24-002. */
@@ -59,6 +59,7 @@ test("shows a site in the session time zone", async ({ page, open }) => {
   await expect(days).toHaveText(["94"]);
 
   // In Los Angeles, the readings are at 22:00 and at 01:00 on the next day.
+  await button(page, "Options").click();
   await select(page, "Time zone").selectOption("America/Los_Angeles");
   await expect(page.getByRole("slider")).toHaveAttribute("aria-valuetext", "2024-09-09 22:00");
   await expect(days).toHaveText(["151", "50"]);
@@ -79,7 +80,8 @@ test("reads the columns that the user chooses, whatever their names", async ({ p
     "2024-01-01,48.9,2.4,other,7,20",
   ]);
   await open("air?table=odd");
-  await expect(page.getByText("This table cannot be mapped yet")).toBeVisible();
+  await expect(page.getByText("No coordinates for 1 site")).toBeVisible();
+  await button(page, "Options").click();
   await select(page, "Latitude").selectOption('y "n"');
   await select(page, "Longitude").selectOption("select");
   await select(page, "Value column").selectOption("reading");
@@ -173,5 +175,43 @@ test("draws AirNow's published mean beside its hours", async ({ page, open }) =>
   await open("air?table=observations");
   await region(page, "Sites").getByRole("listitem").first().click();
   const key = page.getByRole("list", { name: /^Key/ }).getByRole("listitem");
-  await expect(key).toHaveText(["Published mean, as on the map", "Checked hours"]);
+  await expect(key).toHaveText(["Published mean", "Checked hours"]);
+});
+
+test("a table without coordinates has its sites and charts, and a day or month is its mean", async ({
+  page,
+  open,
+  cluster,
+}) => {
+  // The kerb has 93 ppb in one hour of each day and 21 in the others, which is a mean of 24.
+  const rows = Array.from({ length: 48 }, (_, hour) => new Date(Date.UTC(2024, 10, 1, hour)).toISOString()).flatMap(
+    (time, hour) => [`${time},kerb,${hour % 24 === 8 ? 93 : 21}`, `${time},park,${4 + 2 * (hour % 2)}`],
+  );
+  await cluster.importCsv("gas", ["time,site,no2", ...rows]);
+  await page.addInitScript(() => localStorage.setItem("overlay.time_zone", '"UTC"'));
+  await open("air?table=gas&step=month");
+  const sites = region(page, "Sites").getByRole("listitem");
+  const days = page.getByRole("table", { name: "Daily means" }).locator("td:not(:empty)");
+  await expect(sites).toHaveText(["kerbno2 24", "parkno2 5"]);
+  await expect(days).toHaveText(["24", "24"]);
+  await expect(map(page)).toHaveCount(0);
+
+  await cluster.overlay(..."table declare gas --site site --value no2=NO2:PPB --checked --duration 1h".split(" "));
+  await page.reload();
+  await expect(sites).toHaveText(["kerb24 ppb", "park5 ppb"]);
+  await expect(page.getByText("Monthly mean")).toBeVisible();
+  await button(page, /^park/).click();
+  const park = region(page, "park");
+  await expect(days).toHaveText(["5", "5"]);
+  await expect(park.getByRole("img")).toHaveCount(2);
+  await expect(park.getByRole("link", { name: "Sensor page" })).toHaveAttribute(
+    "href",
+    "#/sensors?table=gas&site=park",
+  );
+  expect(await seriousViolations(page)).toEqual([]);
+
+  // From 54 to 100 ppb, the AQI of an hour rises from 51 to 100 (EPA-454/B-24-002).
+  await select(page, "Step").selectOption("day");
+  await expect(sites.first()).toHaveText("kerb24 ppb · AQI 93");
+  await expect(page.getByText("Daily mean; AQI of the max 1-hour mean")).toBeVisible();
 });

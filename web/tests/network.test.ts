@@ -4,6 +4,7 @@ import type { Page } from "@playwright/test";
 import { once } from "node:events";
 import { createServer } from "node:http";
 import type { AddressInfo } from "node:net";
+import type { QueryDetail } from "../src/api/types";
 import { sum } from "../src/lib/format";
 import { Cluster } from "./cluster";
 import { button, expect, pixels, region, select, seriousViolations, test as base } from "./fixtures";
@@ -64,19 +65,20 @@ test("a table with recent rows opens at the present and follows it", async ({ pa
     ...AGES_MS.map((age_ms) => `town,sensor=new,lat=38.6,lon=-121.7 pm25=7 ${Date.now() - age_ms}`),
     "town,sensor=lost pm25=7",
   ]);
-  await expect(items(page, "Sites")).toHaveText([/^farm/, /^new/, /^school/, /^park/], { timeout: 5000 });
+  await expect(items(page, "Sites")).toHaveText([/^farm/, /^new/, /^school/, /^park/, /^lost/], { timeout: 5000 });
   await select(page, "Step").selectOption("minute");
   await cluster.writeLines([line("school", 6)]);
   await expect(items(page, "Sites").filter({ hasText: "school" })).toHaveText(/^school6 µg\/m³\d+ s ago/);
   await expect(region(page, "Map")).toContainText("Raw readings");
   await select(page, "Step").selectOption("hour");
   await expect(region(page, "Silent sites")).toHaveCount(0);
-  await expect(region(page, "Map")).toContainText("No coordinates for 1 site: lost");
+  await expect(region(page, "Map")).toContainText("No coordinates for 1 site. Place lost");
+  await button(page, "Options").click();
   await select(page, "Silent after").selectOption("5 min");
   await expect(items(page, "Silent sites")).toHaveText([/^park/]);
 
   await run(cluster, "flag town --site school --reason test");
-  await expect(items(page, "Sites").last()).toHaveText(/^schoolFlagged\d+ s ago/);
+  await expect(items(page, "Sites").filter({ hasText: "school" })).toHaveText(/^schoolFlagged\d+ s ago/);
 
   await button(page, /^park/).click();
   await page.getByRole("slider").press("Home");
@@ -117,10 +119,10 @@ test("a network of several tables is one map, and a site has one history", async
   await run(cluster, "network valley --add archive");
 
   await open("air?table=archive&time=2024-06-01T02:00Z");
-  await expect(select(page, "Table")).toHaveValue("valley");
-  await expect(select(page, "Table").getByRole("option", { name: "archive" })).toHaveCount(0);
   await expect(items(page, "Sites")).toHaveText([/^28 µg/, /^14 µg/]);
+  await expect(page.getByRole("option", { name: "archive" })).toHaveCount(0);
   await items(page, "Sites").last().click();
+  await expect(page).toHaveURL(/table=valley/);
   // Neither day is marked as incomplete.
   await expect(page.getByRole("table", { name: "Daily means" }).locator("td:not(:empty)")).toHaveText(["28", "28"]);
   await page.getByRole("slider").press("End");
@@ -139,12 +141,13 @@ test("the sites and steps of a network come from summaries", async ({ page, open
   ]);
   await run(cluster, "table declare dense --site sensor --value pm25_a --value pm25_b --latitude lat --longitude lon");
 
-  const requests = [/AS sites ORDER BY/, /AS hours GROUP BY/].map((pattern) =>
-    page.waitForRequest((request) => /"dense"/.test(request.postData() ?? "") && pattern.test(request.postData()!)),
-  );
   await open("air?table=dense");
-  for (const request of await Promise.all(requests)) {
-    const plan = await cluster.overlay("sql", `EXPLAIN ${request.postData()}`);
+  await expect(items(page, "Sites")).toHaveText([/^roof/]);
+  const { queries } = await cluster.snapshot();
+  for (const pattern of [/^SELECT "group key" AS key/, /^SELECT \* FROM \(SELECT date_trunc\('hour', start/]) {
+    const { id } = queries.find(({ statement }) => pattern.test(statement))!;
+    const detail: QueryDetail = await (await fetch(`${cluster.url}/api/v1/queries/${id}`)).json();
+    const plan = detail.plan.map(({ operator, details }) => `${operator} ${details}`).join("\n");
     const scans = plan.match(/OverlayScanExec.*partitions=[1-9].*/g) ?? [];
     expect(scans, plan).not.toEqual([]);
     for (const scan of scans) expect(scan).toContain("summaries");
@@ -171,6 +174,7 @@ test("flags readings by dragging or by keyboard, and removes the flags", async (
   const site = region(page, "Harbour");
   await expect(site.locator(".current")).toContainText("999 µg/m³");
   await page.getByRole("slider").press("ArrowRight");
+  await button(page, "Options").click();
   await select(page, "Time zone").selectOption("Europe/Berlin");
 
   await expect(site.getByRole("img", { name: "PM2.5 over time" }).locator("canvas")).toBeVisible();
@@ -333,9 +337,10 @@ test("every page, an alert and SQL agree on a calibrated site, and none rates a 
   await expect(select(page, "Index")).toHaveValue("eu");
   await expect(page.getByLabel("Lowest index that fires")).toHaveValue("4");
 
-  await page.goto(`${cluster.url}/#/air?table=pair`);
+  await page.goto(`${cluster.url}/#/publish?table=pair`);
   await select(page, "Rules").selectOption("canada");
   await page.getByRole("button", { name: "Change", exact: true }).click();
+  await page.goto(`${cluster.url}/#/air?table=pair`);
   await expect(items(page, "Sites").first()).toContainText("AQHI");
 });
 

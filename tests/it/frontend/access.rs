@@ -209,7 +209,7 @@ async fn foreign_hosts_without_the_key_reach_only_public_paths() {
             let reads = name.starts_with("quer")
                 || name == "own-invitation"
                 || ["snapshot", "events", "tables", "history", "alerts", "problems"].contains(&name)
-                || ["parameters", "flags", "sites", "calibrations", "comparison", "report"].contains(&operation);
+                || ["series", "flags", "sites", "calibrations", "comparison", "report"].contains(&operation);
             let needs_key =
                 "tables/{name} undo/{name} declare/{name} publish/{name} alerts/{name} session logs/{name} writes \
                  cancel/{name} control faults load people"

@@ -15,20 +15,15 @@ export interface SiteStatus {
 interface Rules {
   indices: IndexScale[];
   jurisdictions: [name: string, label: string][];
-  /** The pollutants that `aqi()` rates, and the units in which it takes them. */
-  aqi_units: [string, string][];
   unit_symbols: UnitSymbols;
-  /** The SQL that puts first the row of `TABLE_daily` that stands for a site's day. */
-  day_order: string;
-  /** The ages at which values that `TABLE_current` does not cover are stale. */
-  unrated_stale_ms: { reading: number; hour: number; day: number };
+  /** The most sites and steps that the operation `series` returns. */
+  map_sites_max: number;
+  map_steps_max: number;
   upload_bytes_max: number;
   /** The first is the default. */
   statuses: SiteStatus[];
   /** No reading of `TABLE_current` is fresh for longer. */
   fresh_max_ms: number;
-  /** A reading that is further in the future comes from a wrong clock. */
-  clock_lead_max_ms: number;
   /** The defaults of an alert. */
   alert_interval_s: number;
   health_interval_s: number;

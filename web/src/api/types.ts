@@ -179,8 +179,6 @@ export interface Network {
   has_sensors: boolean;
   may_have_monitors: boolean;
   may_have_positions: boolean;
-  /** The view with the names, positions and statuses that take precedence over those of a scan, as SQL. */
-  sites_view: string;
   /** A query that returns a row if any site has a position. */
   position_query: string;
 }

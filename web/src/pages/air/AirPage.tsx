@@ -13,21 +13,19 @@ import { useRefreshed, useThrottled, useTicks } from "../../lib/refresh";
 import { href, replaceHash, route, setParams } from "../../lib/router";
 import { span } from "../../map/readings";
 import { Empty, Failure, Pending } from "../../ui/content";
-import { Segmented, Select } from "../../ui/controls";
-import { JurisdictionSelect } from "../../ui/JurisdictionSelect";
+import { Select } from "../../ui/controls";
 import { TimeZoneSelect } from "../../ui/TimeZoneSelect";
 import "./air.css";
-import { loadOverview } from "./data";
+import { loadOverview, loadParameters } from "./data";
 import { Explorer } from "./Explorer";
 import { loadFlags } from "./flags";
-import { loadParameters } from "./parameters";
-import { defaultSilence, isRecent, now, SILENCES } from "./present";
+import { isRecent, SILENCES } from "./present";
 import { valueScale } from "./scale";
 import {
   asDaily,
   coordinateColumns,
   findSource,
-  isMappable,
+  hasValues,
   numericColumns,
   STEPS,
   timeColumns,
@@ -48,10 +46,11 @@ export function AirPage() {
   const tables = (last.current = request.data ?? last.current);
   if (!tables) return <Pending request={request} what="the tables" />;
   const bySize = tables.filter(isOffered).sort((a, b) => rowsOf(b.network ?? b) - rowsOf(a.network ?? a));
-  const isSuitable = (source: Source) => isMappable(source) && source.time !== "";
+  const isSuitable = (source: Source) => hasValues(source) && source.time !== "";
   const suitable = bySize.filter((table) => isSuitable(findSource(table)));
   // Loading the sites of every table to choose the first would be slow.
-  const hasPositions = ({ network }: TableDescription) => network?.may_have_positions ?? true;
+  const hasPositions = (table: TableDescription) =>
+    table.network?.may_have_positions ?? findSource(table).latitude !== "";
   const wanted = tables.find(({ name }) => name === route.value.params.table);
   const table =
     bySize.find(({ name }) => name === (wanted?.network ?? wanted)?.name) ??
@@ -60,10 +59,9 @@ export function AirPage() {
     bySize[0];
   if (table) return <TableView key={table.name} table={table} names={bySize.map(({ name }) => name)} />;
   return (
-    <Placeholder title="No table to map">
+    <Placeholder title="No readings yet">
       <p>
-        <a href={href("tables")}>Import a file</a> that has a time, a latitude, a longitude and a value, or let sensors
-        write to this node.
+        <a href={href("tables")}>Import a file</a> that has a time and a value, or let sensors write to this node.
       </p>
     </Placeholder>
   );
@@ -78,7 +76,7 @@ function isOffered({ name, type, definition, network }: TableDescription): boole
 function TableView({ table, names }: { table: TableDescription; names: string[] }) {
   const { params } = route.value;
   const columns = findSource(table, params);
-  const [isEditing, setEditing] = useState(!isMappable(columns));
+  const [hasOptions, setOptions] = useState(!hasValues(columns));
 
   const { network } = columns;
   const version = network ? versionOf(network) : "";
@@ -86,7 +84,7 @@ function TableView({ table, names }: { table: TableDescription; names: string[] 
   const rows = useThrottled(table.definition ? tablesVersion.value! : rowsOf(network ?? table), OVERVIEW_REFRESH_MS);
   const [newSites, setNewSites] = useState("");
   const parameters = useRefreshed(
-    isMappable(columns) ? JSON.stringify(network?.layout_version ?? { ...columns, step: null }) : null,
+    hasValues(columns) ? JSON.stringify(network?.layout_version ?? { ...columns, step: null }) : null,
     (signal) => loadParameters(columns, signal),
     `${version} ${rows} ${newSites}`,
   );
@@ -97,8 +95,7 @@ function TableView({ table, names }: { table: TableDescription; names: string[] 
     choices[0];
   const source = parameter?.is_daily ? asDaily(columns) : columns;
 
-  const index = network?.index ?? "us";
-  const indexScale = indexScales[index]!;
+  const indexScale = indexScales[network?.index ?? "us"]!;
 
   const flags = useRefreshed(
     parameter ? `${parameter.name} ${network?.name}` : null,
@@ -108,15 +105,17 @@ function TableView({ table, names }: { table: TableDescription; names: string[] 
   const hasTimeZone = useSitesTimeZone(table.name);
   const selection =
     parameter && hasTimeZone && flags.data
-      ? { source, parameter, timeZone: timeZone.value, flags: flags.data, index }
+      ? { source, parameter, timeZone: timeZone.value, flags: flags.data }
       : undefined;
-  const key = selection ? JSON.stringify({ ...selection, source: { ...source, network: null }, flags: null }) : null;
+  const key = selection
+    ? JSON.stringify({ ...selection, source: { ...source, network: network?.index }, flags: null })
+    : null;
 
   const [isLive, setLive] = useState(false);
   const rulesVersion = JSON.stringify([flags.data, version]);
   const overview = useRefreshed(
     key,
-    (signal) => loadOverview(selection!, now(), signal),
+    (signal) => loadOverview(selection!, signal),
     JSON.stringify([rows, useTicks(isLive ? OVERVIEW_REFRESH_MS : null), newSites, rulesVersion]),
   );
   useEffect(
@@ -130,35 +129,15 @@ function TableView({ table, names }: { table: TableDescription; names: string[] 
     [overview.data, color, indexScale],
   );
   const silentMinutes = SILENCES.find((minutes) => String(minutes) === params.silent);
-  const silence_ms = silentMinutes ? silentMinutes * MINUTE_MS : overview.data && defaultSilence(source, overview.data);
 
   let content;
-  if (!isMappable(source) || (overview.data?.sites.length === 0 && overview.data.unplaced.length > 0)) {
-    content = (
-      <Placeholder title="This table cannot be mapped yet">
-        {network ? (
-          <p>
-            Its sites have no coordinates.{" "}
-            <a href={href("sensors", { table: network.name, tab: "sites" })}>Place them on a map</a>, or name their
-            columns or their table with <code>overlay table declare</code>.
-          </p>
-        ) : (
-          <p>
-            Choose its coordinates and value. If the coordinates are in another table, run{" "}
-            <code>overlay table declare</code> with <code>--sites</code>.
-          </p>
-        )}
-      </Placeholder>
-    );
-  } else if (parameters.data?.length === 0 || overview.data?.steps.length === 0) {
-    content = <Placeholder title="No readings">No row has a time, valid coordinates and a value.</Placeholder>;
-  } else if (selection && overview.data && scale && silence_ms) {
-    const following = {
-      silence_ms,
-      isSilenceChosen: silentMinutes !== undefined,
-      rulesVersion,
-      onNewSites: setNewSites,
-    };
+  if (!hasValues(source)) {
+    content = <Placeholder title="No values">Choose the column that has the readings.</Placeholder>;
+  } else if (parameters.data?.length === 0 || overview.data?.sites.length === 0 || overview.data?.steps.length === 0) {
+    content = <Placeholder title="No readings">No row has a time, a site and a value.</Placeholder>;
+  } else if (selection && overview.data && scale) {
+    const silence_ms = silentMinutes && silentMinutes * MINUTE_MS;
+    const following = { silence_ms, rulesVersion, onNewSites: setNewSites };
     const error = flags.error ?? overview.error ?? parameters.error;
     content = (
       <Explorer key={key} {...{ selection, scale, indexScale, following }} overview={overview.data}>
@@ -176,12 +155,14 @@ function TableView({ table, names }: { table: TableDescription; names: string[] 
     <>
       <section class="card air-settings" aria-label="Settings">
         <div class="row">
-          <Select
-            label="Table"
-            value={table.name}
-            options={names}
-            onChange={(table) => replaceHash("air", href("air", { table }))}
-          />
+          {names.length > 1 && (
+            <Select
+              label="Table"
+              value={table.name}
+              options={names}
+              onChange={(table) => replaceHash("air", href("air", { table }))}
+            />
+          )}
           {(source.parameter || network || choices.length > 1) && parameter && (
             <Select
               label="Parameter"
@@ -198,37 +179,38 @@ function TableView({ table, names }: { table: TableDescription; names: string[] 
               onChange={(step) => setParams({ step })}
             />
           )}
-          <TimeZoneSelect />
-          {isLive && (
-            <Select
-              label="Silent after"
-              value={String(silentMinutes ?? "")}
-              options={[
-                ["", "Automatic"],
-                ...SILENCES.map((minutes) => [String(minutes), span(minutes * MINUTE_MS)] as const),
-              ]}
-              onChange={(silent) => setParams({ silent: silent || undefined })}
-            />
-          )}
-          {network && <JurisdictionSelect network={network} />}
           <div class="actions">
+            <button class="button" aria-expanded={hasOptions} onClick={() => setOptions(!hasOptions)}>
+              <SlidersHorizontal />
+              Options
+            </button>
+          </div>
+        </div>
+        {hasOptions && (
+          <div class="fields">
             {hasAqi && (
-              <Segmented
+              <Select
                 label="Colour by"
                 value={color}
                 options={["AQI", "Value"]}
                 onChange={(color) => setParams({ color })}
               />
             )}
-            {!table.is_declared && (
-              <button class="button" aria-expanded={isEditing} onClick={() => setEditing(!isEditing)}>
-                <SlidersHorizontal />
-                Columns
-              </button>
+            <TimeZoneSelect />
+            {isLive && (
+              <Select
+                label="Silent after"
+                value={String(silentMinutes ?? "")}
+                options={[
+                  ["", "Automatic"],
+                  ...SILENCES.map((minutes) => [String(minutes), span(minutes * MINUTE_MS)] as const),
+                ]}
+                onChange={(silent) => setParams({ silent: silent || undefined })}
+              />
             )}
+            {!table.is_declared && <ColumnFields table={table} source={source} />}
           </div>
-        </div>
-        {isEditing && !table.is_declared && <ColumnFields table={table} source={source} />}
+        )}
       </section>
       {content}
     </>
@@ -247,7 +229,7 @@ function ColumnFields({ table, source }: { table: TableDescription; source: Sour
     ["parameter", "Parameter column", table.columns],
   ];
   return (
-    <div class="fields">
+    <>
       {fields.map(([role, label, columns]) => (
         <Select
           key={role}
@@ -257,7 +239,7 @@ function ColumnFields({ table, source }: { table: TableDescription; source: Sour
           onChange={(name) => setParams({ table: table.name, [role]: name })}
         />
       ))}
-    </div>
+    </>
   );
 }
 

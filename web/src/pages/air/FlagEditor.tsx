@@ -9,9 +9,9 @@ import { dateTime, fromWallClock, wallClock } from "../../lib/time";
 import { Button, Checkbox, OperatorHint, Select } from "../../ui/controls";
 import { FormError } from "../../ui/form";
 import { report } from "../../ui/toast";
-import type { Selection, Site } from "./data";
+import { loadChannels, type Selection, type Site } from "./data";
 import { addRule, removeRule, type Range, type Rule } from "./flags";
-import { loadChannels } from "./views";
+import { stretchAt } from "./stretch";
 
 interface FlagEditorProps {
   selection: Selection;
@@ -28,9 +28,7 @@ export function FlagEditor({ selection, site, rules, draft, onDraft, onStart }: 
   const hint = useRef<HTMLDivElement>(null);
   // The control that had the keyboard focus disappears.
   const restoreFocus = () => requestAnimationFrame(() => hint.current?.querySelector("button")?.focus());
-  if (!source.network) {
-    return <p class="hint">Only a table with air-quality views has flags. Declare it on the Tables page.</p>;
-  }
+  if (!source.network) return null;
   const remove = (rule: Rule) =>
     report(async () => {
       await removeRule(source.table, rule);
@@ -97,7 +95,8 @@ function FlagForm({ selection, site, draft, onDraft, onClose }: FlagFormProps) {
   const [isForAll, setForAll] = useState(false);
   const [isConfirming, setConfirming] = useState(false);
   const [channel, setChannel] = useState("");
-  const channels = useRequest("channels", (signal) => loadChannels(selection, site, draft.from_ms, signal)).data ?? [];
+  const stretch = stretchAt(site, draft.from_ms, timeZone);
+  const channels = useRequest("channels", (signal) => loadChannels(selection, site, stretch, signal)).data ?? [];
   const [isSaving, setSaving] = useState(false);
   const [error, setError] = useState<Error>();
   const form = useRef<HTMLFormElement>(null);

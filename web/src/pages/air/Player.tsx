@@ -47,7 +47,7 @@ export function Player({ steps, step, label, timeZone, isReady, isPresent, onSte
         onClick={() => setPlaying(!isPlaying)}
       />
       <time>
-        {label} <span class="note">{zoneAbbreviation(isPresent ? Date.now() : steps[step]!.key, timeZone)}</span>
+        {label} <span class="note">{zoneAbbreviation(isPresent ? Date.now() : steps[step]!.time_ms, timeZone)}</span>
       </time>
       <div class="slider">
         <svg viewBox="0 0 1 1" preserveAspectRatio="none" aria-hidden="true">

@@ -18,13 +18,15 @@ interface SiteListProps {
   scale: Scale;
   /** The time of each site's last reading, if the map shows the present. */
   lastSeen_ms: number[] | undefined;
+  /** The site whose charts are shown beside the list. */
+  selected: number | undefined;
   describe: (site: number) => string;
   describeAge: (site: number) => string;
   onSelect: (site: number) => void;
 }
 
 export function SiteList(props: SiteListProps) {
-  const { sites, classes, measures, scale, lastSeen_ms, describe, describeAge, onSelect } = props;
+  const { sites, classes, measures, scale, lastSeen_ms, selected, describe, describeAge, onSelect } = props;
   const [search, setSearch] = useState("");
   const matches = useMemo(
     () => sites.flatMap(({ name }, site) => (name.toLowerCase().includes(search.trim().toLowerCase()) ? [site] : [])),
@@ -45,7 +47,7 @@ export function SiteList(props: SiteListProps) {
       {members.map((site, position) => (
         // In the present, the keyboard focus stays with a site when the order changes.
         <li key={lastSeen_ms ? sites[site]!.key : position}>
-          <button onClick={() => onSelect(site)}>
+          <button aria-current={site === selected} onClick={() => onSelect(site)}>
             <Swatch scale={scale} index={classes[site]!} />
             <span class="truncate">
               {sites[site]!.name}

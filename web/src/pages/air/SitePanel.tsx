@@ -1,20 +1,21 @@
-// Shows the time series, calendar and diurnal profile of one site.
+// Shows the time series, calendar and daily pattern of one site.
 
 import type { EChartsOption } from "echarts";
 import { X } from "lucide-preact";
 import type { ComponentChildren } from "preact";
 import { useMemo } from "preact/hooks";
-import { indexScales } from "../../api/rules";
 import { count } from "../../lib/format";
 import { useRequest } from "../../lib/hooks";
+import { href } from "../../lib/router";
 import { theme, themeValue } from "../../lib/theme";
 import { DAY_MS, dateTime, standardTime, wallClock } from "../../lib/time";
-import { describe, formatMeasure, type Scale } from "../../map/readings";
+import { formatMeasure, type Scale } from "../../map/readings";
 import { Card, Pending, Scroll } from "../../ui/content";
 import { Button } from "../../ui/controls";
-import { loadSite, type Point, type Selection, type Site, type SiteDetails } from "./data";
+import { loadPatterns, type Day, type Parameter, type Selection, type Site } from "./data";
+import { describeNamed } from "./scale";
+import { stretchAt } from "./stretch";
 import { chartOption, TimeSeries } from "./TimeSeries";
-import { loadCheckedSite, stretchAt } from "./views";
 
 const WEEK_MS = 7 * DAY_MS;
 const WEEKS_MAX = 53;
@@ -24,21 +25,23 @@ const weekFormat = new Intl.DateTimeFormat("en-US", { month: "short", day: "nume
 interface SitePanelProps {
   selection: Selection;
   scale: Scale;
+  indexScale: Scale;
   site: Site;
   /** The start of the step on the map. In the present, the time of the site's last reading. */
   time_ms: number;
   isPresent: boolean;
-  onClose: () => void;
+  onClose: (() => void) | undefined;
   /** The current reading. */
   children: ComponentChildren;
 }
 
-export function SitePanel({ selection, scale, site, time_ms, isPresent, onClose, children }: SitePanelProps) {
+export function SitePanel(props: SitePanelProps) {
+  const { selection, scale, indexScale, site, time_ms, isPresent, onClose, children } = props;
   const { source, parameter, timeZone } = selection;
-  const stretch = stretchAt(selection, site, time_ms);
+  const stretch = stretchAt(site, time_ms, timeZone);
   const load = async (signal: AbortSignal) => {
     const [details, { Chart }] = await Promise.all([
-      source.network ? loadCheckedSite(selection, site, stretch, signal) : loadSite(selection, site, signal),
+      loadPatterns(selection, site, stretch, signal),
       import("../../ui/Chart"),
     ]);
     return { ...details, Chart };
@@ -49,27 +52,32 @@ export function SitePanel({ selection, scale, site, time_ms, isPresent, onClose,
   const hours = useMemo(() => data && hoursOption(data.hours, selection), [data, theme.value]);
   // A step of a day or more is named by its date, and is not an instant that could fall on another day at the site.
   const isInstant = !source.isDaily && (isPresent || source.step === "minute" || source.step === "hour");
-  const local =
-    data?.official && isInstant ? standardTime(time_ms, data.official.timeZone) : wallClock(time_ms, timeZone);
+  const last = data?.days.at(-1);
+  const local = last?.time_zone && isInstant ? standardTime(time_ms, last.time_zone) : wallClock(time_ms, timeZone);
   const today = Math.floor(local / DAY_MS) * DAY_MS;
-  // These indices may rate a day by its worst hour instead of its statistic.
-  const isRatedOtherwise = scale.label && ["eu", "canada"].includes(selection.index);
+  const statistic = scale.label ? parameter.rated_by : last?.statistic || "mean";
   const dateOf = (ms: number) => dateTime(wallClock(ms, timeZone)).slice(0, 10);
   const calendar = useMemo(
-    () => data && <Calendar days={data.days} today={today} scale={scale} selection={selection} />,
+    () => data && <Calendar days={data.days} {...{ today, scale, indexScale, parameter }} />,
     [data, today, scale],
   );
 
+  const actions = (
+    <>
+      {source.network && <a href={href("sensors", { table: source.table, site: site.key })}>Sensor page</a>}
+      {onClose && <Button icon={X} label="Close" kind="quiet" onClick={onClose} />}
+    </>
+  );
   return (
-    <Card title={site.name} actions={<Button icon={X} label="Close" kind="quiet" onClick={onClose} />} class="site">
+    <Card title={site.name} actions={actions} class="site">
       <Scroll label="Details of the site" class="body grow">
         <p class="current" tabIndex={-1}>
           {children}
         </p>
-        {isFinite(stretch.days) && (
+        {site.days_max && (
           <p class="hint">
             Showing {dateOf(stretch.from_ms)} to {dateOf(stretch.to_ms - 1)}. The node has memory for{" "}
-            {count(stretch.days, "day")} of this site at a time; move the time slider to see others.
+            {count(site.days_max, "day")} of this site at a time; move the time slider to see others.
           </p>
         )}
         {data && hours ? (
@@ -77,7 +85,7 @@ export function SitePanel({ selection, scale, site, time_ms, isPresent, onClose,
             <TimeSeries {...{ selection, site, stretch, time_ms, isPresent }} Chart={data.Chart} />
             <div class="section">
               <h3>
-                Diurnal profile <span class="note">mean {parameter.unit || parameter.name} by local hour</span>
+                Daily pattern <span class="note">mean {parameter.unit || parameter.name} by local hour</span>
               </h3>
               {data.hours.length > 1 ? (
                 <data.Chart label={`Mean ${parameter.name} by hour of the day`} option={hours} />
@@ -93,13 +101,13 @@ export function SitePanel({ selection, scale, site, time_ms, isPresent, onClose,
               <h3>
                 Calendar{" "}
                 <span class="note">
-                  {scale.title}, {isRatedOtherwise ? "by day" : `daily ${data.official?.statistic ?? "mean"}`}
+                  {scale.title}, daily {statistic}
                 </span>
               </h3>
               {calendar}
-              {data.official && (
+              {last?.time_zone && (
                 <p class="hint">
-                  Days and hours are in the standard time of {data.official.timeZone}. * marks an incomplete day.
+                  Days and hours are in the standard time of {last.time_zone}. * marks an incomplete day.
                 </p>
               )}
             </div>
@@ -113,28 +121,30 @@ export function SitePanel({ selection, scale, site, time_ms, isPresent, onClose,
 }
 
 /** Shows the year around `today`, with a row for each week that has readings. */
-function Calendar(props: { days: SiteDetails["days"]; today: number; scale: Scale; selection: Selection }) {
-  const { days, today, scale, selection } = props;
+function Calendar(props: { days: Day[]; today: number; scale: Scale; indexScale: Scale; parameter: Parameter }) {
+  const { days, today, scale, indexScale, parameter } = props;
   if (days.length === 0) return null;
   const monday = (ms: number) => ms - ((new Date(ms).getUTCDay() + 6) % 7) * DAY_MS;
-  const last = monday(days.at(-1)!.key);
+  const last = monday(days.at(-1)!.time_ms);
   const first = Math.min(monday(today) - Math.floor(WEEKS_MAX / 2) * WEEK_MS, last - (WEEKS_MAX - 1) * WEEK_MS);
-  const weeks = [...new Set(days.map((day) => monday(day.key)))].filter((start) => start >= first).slice(0, WEEKS_MAX);
-  const byDay = new Map(days.map((day) => [day.key, day]));
+  const weeks = [...new Set(days.map((day) => monday(day.time_ms)))]
+    .filter((start) => start >= first)
+    .slice(0, WEEKS_MAX);
+  const byDay = new Map(days.map((day) => [day.time_ms, day]));
 
   function cell(ms: number) {
-    const day = byDay.get(ms) ?? { value: NaN, aqi: NaN, isIncomplete: false };
+    const day = byDay.get(ms) ?? { time_ms: ms, value: NaN, aqi: NaN };
     const measure = scale.measure(day);
     const style = scale.classes[scale.classify(measure)];
     return (
       <td
         key={ms}
         aria-current={ms === today ? "date" : undefined}
-        title={`${dateTime(ms).slice(0, 10)}: ${describe(day, selection.parameter, indexScales[selection.index])}`}
+        title={`${dateTime(ms).slice(0, 10)}: ${describeNamed(day, parameter, indexScale)}`}
         style={{ background: style?.color, color: style?.ink }}
       >
         {style && formatMeasure(measure, scale)}
-        {style && day.isIncomplete && "*"}
+        {style && day.is_complete === false && "*"}
       </td>
     );
   }
@@ -160,9 +170,9 @@ function Calendar(props: { days: SiteDetails["days"]; today: number; scale: Scal
   );
 }
 
-function hoursOption(hours: Point[], selection: Selection): EChartsOption {
+function hoursOption(hours: { hour: number; value: number }[], selection: Selection): EChartsOption {
   const day = Array.from({ length: 24 }, (_, hour) => hour);
-  const data = day.map((hour) => hours.find(({ key }) => key === hour)?.value ?? NaN);
+  const data = day.map((hour) => hours.find((mean) => mean.hour === hour)?.value ?? NaN);
   return {
     ...chartOption(selection),
     xAxis: {

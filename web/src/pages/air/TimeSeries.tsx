@@ -3,6 +3,7 @@
 import type { EChartsOption } from "echarts";
 import { useMemo, useRef, useState } from "preact/hooks";
 import { mayAnnotate } from "../../api/http";
+import { rules as limits } from "../../api/rules";
 import { compact, count } from "../../lib/format";
 import { useRequest } from "../../lib/hooks";
 import { theme, themeValue } from "../../lib/theme";
@@ -12,11 +13,10 @@ import type { Chart } from "../../ui/Chart";
 import { Pending } from "../../ui/content";
 import { Segmented } from "../../ui/controls";
 import { axisStart, lineThrough, type Point } from "../../ui/plot";
-import { loadSeries, showsPublishedMean, STEPS_MAX, type Selection, type SeriesPoint, type Site } from "./data";
+import { loadLines, type Hour, type Lines, type Selection, type SeriesPoint, type Site } from "./data";
 import { FlagEditor } from "./FlagEditor";
 import type { Range } from "./flags";
 import { quantity } from "./scale";
-import { loadHours, type Hour, type Stretch } from "./views";
 
 const MINUTE_MS = 60_000;
 const HOUR_MS = 3_600_000;
@@ -29,17 +29,11 @@ const PERIODS = {
 const MARGINS = { left: 38, right: 8, top: 8, bottom: 22 };
 const DRAG_PX_MIN = 4;
 
-/** A table without checked hours has only `raw`. */
-interface Lines {
-  raw: SeriesPoint[];
-  hours: Hour[];
-}
-
 interface Line {
   name: string;
   /** A colour of the theme. */
   color: string;
-  points: { key: number; value: number }[];
+  points: { time_ms: number; value: number }[];
   /** Whether the line is emphasised. */
   isMain?: boolean;
 }
@@ -48,7 +42,7 @@ interface TimeSeriesProps {
   selection: Selection;
   site: Site;
   /** The days that the period `All` covers. */
-  stretch: Stretch;
+  stretch: Range;
   time_ms: number;
   isPresent: boolean;
   Chart: typeof Chart;
@@ -61,22 +55,15 @@ export function TimeSeries({ selection, site, stretch, time_ms, isPresent, Chart
   const [dragged, setDragged] = useState<[start: number, end: number]>();
   const plot = useRef<HTMLDivElement>(null);
 
-  const { days, step = source.step } = PERIODS[period];
+  // Daily values may be maxima, whose mean would need another name.
+  const { days, step = source.isDaily ? "day" : source.step } = PERIODS[period];
   // In the past, the period ends with the day on the map, so that it does not change at every step.
   const midnight = fromWallClock((Math.floor(wallClock(time_ms, timeZone) / DAY_MS) + 1) * DAY_MS, timeZone);
   const from_ms = period === "All" ? stretch.from_ms : (isPresent ? time_ms : midnight) - days * DAY_MS;
   const to_ms = isPresent ? Infinity : period === "All" ? stretch.to_ms : midnight;
   const request = useRequest(
     period,
-    async (signal): Promise<Lines> => {
-      const hasHours = source.network && !source.isDaily;
-      const needsReadings = !hasHours || step === "minute" || showsPublishedMean(selection);
-      const [raw, hours] = await Promise.all([
-        needsReadings ? loadSeries(selection, site, [from_ms, to_ms], step, signal) : undefined,
-        hasHours ? loadHours(selection, site, [from_ms, to_ms], signal) : [],
-      ]);
-      return { raw: raw ?? hours, hours };
-    },
+    (signal) => loadLines(selection, site, { from_ms, to_ms }, step, signal),
     useMemo(() => ({}), [from_ms, to_ms, site]),
   );
   // New readings would move the chart under the pointer.
@@ -84,12 +71,12 @@ export function TimeSeries({ selection, site, stretch, time_ms, isPresent, Chart
   const lines = (frozen.current = dragged ? frozen.current : request.data);
   const series = lines && (lines.raw.length > 0 ? lines.raw : lines.hours);
 
-  const start_ms = Math.min(series?.[0]?.key ?? 0, lines?.hours[0]?.key ?? Infinity);
-  const end_ms = Math.max(series?.at(-1)?.key ?? 0, lines?.hours.at(-1)?.key ?? -Infinity);
+  const start_ms = Math.min(series?.[0]?.time_ms ?? 0, lines?.hours[0]?.time_ms ?? Infinity);
+  const end_ms = Math.max(series?.at(-1)?.time_ms ?? 0, lines?.hours.at(-1)?.time_ms ?? -Infinity);
   const [first, last] = [start_ms, end_ms].map((ms) => wallClock(ms, timeZone));
   const padding = Math.max((last! - first!) / 50, MINUTE_MS);
   const [min, max] = [first! - padding, last! + padding];
-  const drawn = useMemo(() => lines && chooseLines(lines, selection), [lines]);
+  const drawn = useMemo(() => lines && chooseLines(lines), [lines]);
   const option = useMemo(() => drawn && seriesOption(drawn, [min, max], selection), [drawn, theme.value]);
   const removed = useMemo(() => removedRuns(lines?.hours ?? []), [lines]);
 
@@ -106,7 +93,7 @@ export function TimeSeries({ selection, site, stretch, time_ms, isPresent, Chart
     setDragged(undefined);
     if (!dragged) return;
     const [start, end] = [dragged[0], ofPointer(event)].sort((a, b) => a - b) as [number, number];
-    const covered = series!.filter(({ key }) => start <= ofTime(key) && ofTime(key) <= end);
+    const covered = series!.filter(({ time_ms }) => start <= ofTime(time_ms) && ofTime(time_ms) <= end);
     if (covered.length > 0 && (end - start) * plot.current!.clientWidth >= DRAG_PX_MIN) setDraft(rangeOf(covered));
   }
   const band = (start: number, end: number, name = "", title?: string) =>
@@ -129,7 +116,7 @@ export function TimeSeries({ selection, site, stretch, time_ms, isPresent, Chart
           <Segmented
             label="Period"
             value={period}
-            options={["Day", "Week", ["All", isFinite(stretch.days) ? count(stretch.days, "day") : "All"]]}
+            options={["Day", "Week", ["All", site.days_max ? count(site.days_max, "day") : "All"]]}
             onChange={setPeriod}
           />
         )}
@@ -167,17 +154,17 @@ export function TimeSeries({ selection, site, stretch, time_ms, isPresent, Chart
       {lines && drawn && lines.hours.length > 0 && <Key lines={drawn} hours={lines.hours} />}
       {lines && series!.length > 0 && (
         <p class="hint">
-          {parameter.is_additive && lines.raw === lines.hours ? "Totals" : "Means"} by{" "}
+          {source.isDaily ? "Values" : parameter.is_additive && lines.raw === lines.hours ? "Totals" : "Means"} by{" "}
           {lines.raw === lines.hours ? "hour" : step}, in {timeZone}.
-          {Math.max(lines.raw.length, lines.hours.length) === STEPS_MAX &&
-            ` A line has only its latest ${count(STEPS_MAX, "point")}.`}
+          {Math.max(lines.raw.length, lines.hours.length) === limits.map_steps_max &&
+            ` A line has only its latest ${count(limits.map_steps_max, "point")}.`}
         </p>
       )}
       <FlagEditor
         {...{ selection, site, rules, draft }}
         onDraft={setDraft}
         onStart={() =>
-          setDraft(rangeOf([series?.findLast(({ key }) => key <= time_ms) ?? { first_ms: time_ms, last_ms: time_ms }]))
+          setDraft(rangeOf([series?.findLast((point) => point.time_ms <= time_ms) ?? { time_ms, last_ms: time_ms }]))
         }
       />
     </div>
@@ -212,19 +199,21 @@ function Key({ lines, hours }: { lines: Line[]; hours: Hour[] }) {
 /** Returns the ranges of consecutive hours that have no checked value, for the same reason. */
 function removedRuns(hours: Hour[]) {
   const runs: (Range & { status: string })[] = [];
-  for (const { key, checked, status } of hours) {
+  for (const { time_ms, checked, status } of hours) {
     if (!Number.isNaN(checked)) continue;
     const last = runs.at(-1);
-    if (last?.to_ms === key && last.status === status) last.to_ms += HOUR_MS;
-    else runs.push({ from_ms: key, to_ms: key + HOUR_MS, status });
+    if (last?.to_ms === time_ms && last.status === status) last.to_ms += HOUR_MS;
+    else runs.push({ from_ms: time_ms, to_ms: time_ms + HOUR_MS, status });
   }
   return runs;
 }
 
 /** Returns the whole minutes that cover the readings of some points. */
-function rangeOf(points: Pick<SeriesPoint, "first_ms" | "last_ms">[]): Range {
+function rangeOf(points: Omit<SeriesPoint, "value">[]): Range {
   const minute = (ms: number) => Math.floor(ms / MINUTE_MS) * MINUTE_MS;
-  return { from_ms: minute(points[0]!.first_ms), to_ms: minute(points.at(-1)!.last_ms) + MINUTE_MS };
+  const first = points[0]!;
+  const { time_ms, last_ms = time_ms + HOUR_MS - 1 } = points.at(-1)!;
+  return { from_ms: minute(first.first_ms ?? first.time_ms), to_ms: minute(last_ms) + MINUTE_MS };
 }
 
 export function chartOption({ parameter }: Selection): EChartsOption {
@@ -236,21 +225,17 @@ export function chartOption({ parameter }: Selection): EChartsOption {
 }
 
 /** Returns the lines that differ from each other, from the back to the front. */
-function chooseLines({ raw, hours }: Lines, selection: Selection): Line[] {
+function chooseLines({ raw, hours, is_published }: Lines): Line[] {
   if (hours.length === 0) return [{ name: "Reading", color: "blue", points: raw, isMain: true }];
-  const pointsOf = (name: "checked" | "channelA" | "channelB") =>
-    hours.map((hour) => ({ key: hour.key, value: hour[name] }));
+  const pointsOf = (name: "checked" | "channel_a" | "channel_b") =>
+    hours.map((hour) => ({ time_ms: hour.time_ms, value: hour[name] }));
   const lines: Line[] = [];
   if (raw !== hours || hours.some(({ value, checked }) => !Object.is(value, checked))) {
-    lines.push({
-      name: showsPublishedMean(selection) ? "Published mean, as on the map" : "Raw",
-      color: "grey",
-      points: raw,
-    });
+    lines.push({ name: is_published ? "Published mean" : "Raw", color: "grey", points: raw });
   }
-  if (hours.some(({ channelA, channelB }) => !Number.isNaN(channelA) || !Number.isNaN(channelB))) {
-    lines.push({ name: "Channel A", color: "orange", points: pointsOf("channelA") });
-    lines.push({ name: "Channel B", color: "purple", points: pointsOf("channelB") });
+  if (hours.some(({ channel_a, channel_b }) => !Number.isNaN(channel_a) || !Number.isNaN(channel_b))) {
+    lines.push({ name: "Channel A", color: "orange", points: pointsOf("channel_a") });
+    lines.push({ name: "Channel B", color: "purple", points: pointsOf("channel_b") });
   }
   const name = hours.some(({ calibration }) => calibration) ? "Corrected hours" : "Checked hours";
   return [...lines, { name, color: "blue", points: pointsOf("checked"), isMain: true }];
@@ -258,7 +243,7 @@ function chooseLines({ raw, hours }: Lines, selection: Selection): Line[] {
 
 function seriesOption(lines: Line[], [min, max]: [number, number], selection: Selection): EChartsOption {
   function draw({ name, color, points, isMain }: Line) {
-    const data = points.map(({ key, value }): Point => [wallClock(key, selection.timeZone), value]);
+    const data = points.map(({ time_ms, value }): Point => [wallClock(time_ms, selection.timeZone), value]);
     return {
       ...lineThrough(data, { span: max - min, marksAll: isMain && points.length < 50 }),
       ...{ name, color: themeValue(color), lineStyle: { width: isMain ? 1.4 : 1 } },

@@ -5,9 +5,8 @@ import { snapshot, streamError } from "../../api/cluster";
 import { rules } from "../../api/rules";
 import { useRefreshed, useTicks } from "../../lib/refresh";
 import { DAY_MS } from "../../lib/time";
-import { emptyFrame, loadLatest, SITES_MAX, type Frame, type Overview, type Selection } from "./data";
-import { showsRaw, type Source } from "./source";
-import { loadCurrent, type Warning } from "./views";
+import { loadPresent, type Frame, type Overview, type Selection } from "./data";
+import { showsRaw } from "./source";
 
 /** The snapshot of the cluster counts rows but does not reveal updates, so it cannot tell when to load them. */
 const REFRESH_MS = 2000;
@@ -15,7 +14,6 @@ const REFRESH_MS = 2000;
 const CHECKED_TICKS = 5;
 /** A table with a reading of at most this age opens at the present. */
 const RECENT_MS = 7 * DAY_MS;
-const HALF_HOUR_MS = 1_800_000;
 
 /** The choices for the age at which a site counts as silent, in minutes. */
 export const SILENCES = [5, 10, 30, 60, 180, 1440, 4320];
@@ -29,30 +27,19 @@ export function now(): number {
 }
 
 export function isRecent({ sites }: Overview): boolean {
-  return sites.some(({ lastSeen_ms }) => now() - lastSeen_ms < RECENT_MS);
-}
-
-/**
- * Returns the age at which a site counts as silent, unless the user or `TABLE_current` decides. Hourly means are stamped
- * with their start, which is at half past in some countries.
- */
-export function defaultSilence(source: Source, { sites }: Overview): number {
-  if (source.isDaily) return rules.unrated_stale_ms.day;
-  const hourly = sites.filter(({ lastSeen_ms }) => lastSeen_ms % HALF_HOUR_MS === 0);
-  return hourly.length > sites.length / 2 ? rules.unrated_stale_ms.hour : rules.unrated_stale_ms.reading;
+  return sites.some(({ last_ms }) => now() - last_ms < RECENT_MS);
 }
 
 /** The present values of the sites. Silent sites have none. */
-export interface Present extends Frame {
+export interface Present {
+  frame: Frame;
   lastSeen_ms: number[];
   isSilent: boolean[];
-  warnings: (Warning | undefined)[];
 }
 
 export interface Following {
-  silence_ms: number;
-  /** Whether the user has chosen `silence_ms`. Otherwise `TABLE_current` decides for its sites, as on the public page. */
-  isSilenceChosen: boolean;
+  /** The age that the user has chosen for silence. Otherwise the node decides, as on the public page. */
+  silence_ms: number | undefined;
   /** Changes when the flags or the calibrations do. */
   rulesVersion: string;
   /** Receives the keys of reporting sites that the overview lacks. */
@@ -61,48 +48,41 @@ export interface Following {
 
 /** Returns the present, unless `isWanted` is false. It is kept, and ages, while it cannot be loaded again. */
 export function usePresent(selection: Selection, overview: Overview, following: Following, isWanted: boolean) {
-  const { silence_ms, isSilenceChosen, onNewSites } = following;
-  const { sites, unplaced } = overview;
+  const { sites } = overview;
+  const silence_ms = following.silence_ms ?? overview.silence_ms;
   const ticks = useTicks(isWanted ? REFRESH_MS : null);
   const latest = useRefreshed(
     isWanted ? String(silence_ms) : null,
-    (signal) => loadLatest(selection, [now() - silence_ms, now()], signal),
+    (signal) => loadPresent(selection, "latest", silence_ms, signal),
     ticks,
   );
   const isChecked = selection.source.network !== undefined && !showsRaw(selection.source);
   // A site that starts to report does not wait for the next interval, and neither does a new flag or calibration.
   const checked = useRefreshed(
     isWanted && isChecked && latest.data ? String(silence_ms) : null,
-    (signal) => loadCurrent(selection, [silence_ms, now()], signal),
+    (signal) => loadPresent(selection, "current", silence_ms, signal),
     JSON.stringify([Math.floor(ticks / CHECKED_TICKS), latest.data?.size, following.rulesVersion]),
   );
 
   useEffect(() => {
-    const known = new Set([...sites.map(({ key }) => key), ...unplaced]);
+    const known = new Set(sites.map(({ key }) => key));
     const keys = [...(latest.data?.keys() ?? [])].filter((key) => !known.has(key));
-    if (keys.length > 0 && known.size < SITES_MAX) onNewSites(keys.sort().join());
+    if (keys.length > 0 && known.size < rules.map_sites_max) following.onNewSites(keys.sort().join());
   }, [latest.data]);
 
   const data = useMemo((): Present | undefined => {
     if (!latest.data || (isChecked && !checked.data)) return undefined;
-    const lastSeen_ms = sites.map((site) => (latest.data!.get(site.key) ?? { time_ms: site.lastSeen_ms }).time_ms);
+    const lastSeen_ms = sites.map((site) => latest.data!.get(site.key)?.time_ms ?? site.last_ms);
     const isSilent = sites.map(({ key }, site) => {
       const age_ms = now() - lastSeen_ms[site]!;
-      const isStale = checked.data?.get(key)?.isStale;
-      if (isSilenceChosen || isStale === undefined) return !(age_ms <= silence_ms);
+      const isStale = checked.data?.get(key)?.is_stale;
+      if (following.silence_ms || typeof isStale !== "boolean") return !(age_ms <= silence_ms);
       return isStale || age_ms > rules.fresh_max_ms;
     });
-    const frame = emptyFrame(sites);
-    sites.forEach(({ key }, site) => {
-      const reading = (isChecked ? checked : latest).data!.get(key);
-      if (!reading || isSilent[site]) return;
-      frame.value[site] = reading.value;
-      frame.aqi[site] = reading.aqi;
-      if ("reason" in reading && Number.isNaN(reading.value)) frame.reasons.set(site, reading.reason);
-    });
-    const warnings = sites.map(({ key }) => (isChecked ? checked.data!.get(key)?.warning : undefined));
-    return { ...frame, lastSeen_ms, isSilent, warnings };
-  }, [latest.data, checked.data, sites, ticks, isSilenceChosen]);
+    const readings = (isChecked ? checked : latest).data!;
+    const frame = sites.map(({ key }, site) => (isSilent[site] ? undefined : readings.get(key)));
+    return { frame, lastSeen_ms, isSilent };
+  }, [latest.data, checked.data, sites, ticks, following.silence_ms]);
   const error = latest.error ?? checked.error;
   return { data, error, isCurrent: !error && !streamError.value };
 }

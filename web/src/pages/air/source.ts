@@ -27,7 +27,7 @@ export interface Source extends Record<Role, string> {
   table: string;
   isDaily: boolean;
   step: Step;
-  /** In a network, a site is an ID. Otherwise it is a pair of coordinates. */
+  /** In a network, a site is an ID. Otherwise it is a pair of coordinates, or else a name. */
   network?: Network;
 }
 
@@ -94,9 +94,9 @@ function findStep(name: string | undefined, isDaily: boolean): Step {
   return STEPS.find((step) => step === name) ?? (isDaily ? "day" : "hour");
 }
 
-/** Returns whether the table can have positions. With views, its sites must be loaded to know whether it has any. */
-export function isMappable({ network, latitude, longitude, value }: Source): boolean {
-  return network !== undefined || [latitude, longitude, value].every(Boolean);
+/** Returns whether the table has anything to show. */
+export function hasValues({ network, value }: Source): boolean {
+  return network !== undefined || value !== "";
 }
 
 /** Returns whether the map shows the readings of a table with views as they are stored, because the views have no minutes. */

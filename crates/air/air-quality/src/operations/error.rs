@@ -40,6 +40,8 @@ pub enum OperationError {
     InvalidDeclaration { table: String, reason: LayoutError },
     #[error("correct or rename table \"{table}\", which must hold the {contents}: {reason}")]
     InvalidSupportingTable { table: String, contents: String, reason: String },
+    #[error("checked values come from the air-quality views; omit the columns")]
+    PlainColumns,
 
     // Sites.
     #[error("table {table} has no site {site:?}; list its sites with `overlay site {table}`")]

@@ -36,7 +36,7 @@ pub struct Call {
 /// An operation on a network.
 #[derive(Debug, Clone, Copy)]
 pub enum Operation {
-    ListParameters,
+    Series,
     ListFlags,
     AddFlag,
     RemoveFlag,

@@ -1,24 +1,27 @@
-//! Serves the parameters, flags, sites, calibrations and reports of a network.
+//! Serves the series, flags, sites, calibrations and reports of a network.
 
 use std::sync::Arc;
 
 use axum::extract::{Request, State};
-use axum::http::Method;
-use axum::response::Response;
+use axum::http::{Method, header};
+use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodFilter, MethodRouter, get, on};
+use overlay_columnar::row_writer::RowFormat;
 use overlay_core::time_zone::TimeZone;
 use overlay_transport::principal::Principal;
 
 use crate::air::networks::{Call, Operation};
 use crate::http::cluster::{Frontend, Outcome, QueryString};
+use crate::http::compression::{BodyCoding, BodyEncoder};
 use crate::http::parameters::parse_value;
 use crate::http::{HttpFrontend, json_response, last_segment, read_json};
+use crate::result_rows::encoding_failure;
 
 /// Returns the routes. Changes have paths of their own, because the access policy ignores the method.
 pub(crate) fn routes() -> [(&'static str, MethodRouter<Arc<HttpFrontend>>); 14] {
     [
         ("/api/v1/air-rules", get(rules)),
-        ("/api/v1/parameters/{name}", route(MethodFilter::GET, Operation::ListParameters)),
+        ("/api/v1/series/{name}", route(MethodFilter::POST, Operation::Series)),
         ("/api/v1/flags/{name}", route(MethodFilter::GET, Operation::ListFlags)),
         ("/api/v1/add-flag/{name}", route(MethodFilter::POST, Operation::AddFlag)),
         ("/api/v1/remove-flag/{name}", route(MethodFilter::POST, Operation::RemoveFlag)),
@@ -64,5 +67,11 @@ async fn run(State(frontend): Frontend, request: Request, operation: Operation) 
         caller: Principal::of(&head.extensions).clone(),
         token: head.extensions.get().cloned(),
     };
-    Ok(json_response(&frontend.networks.run(call).await?))
+    let json = frontend.networks.run(call).await?.to_string().into_bytes();
+    // The frames of a map are large.
+    let accepted = head.headers.get(header::ACCEPT_ENCODING).and_then(|value| value.to_str().ok());
+    let coding = BodyCoding::from_accept_encoding(accepted.unwrap_or_default(), RowFormat::Json);
+    let body = BodyEncoder::new(coding).and_then(|mut encoder| encoder.encode(json, true)).map_err(encoding_failure)?;
+    let headers = [(header::CONTENT_TYPE, "application/json"), (header::VARY, "accept-encoding")];
+    Ok((headers, coding.name().map(|name| [(header::CONTENT_ENCODING, name)]), body).into_response())
 }

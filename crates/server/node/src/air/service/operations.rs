@@ -14,7 +14,7 @@ use overlay_air_quality::operations::flag::{self, Matching, Rule};
 use overlay_air_quality::operations::remedy::{ChannelChoice, Repair};
 use overlay_air_quality::operations::report::{self, Month};
 use overlay_air_quality::operations::site::{self, Edit};
-use overlay_air_quality::operations::{calibration, description, parameters};
+use overlay_air_quality::operations::{calibration, description, series};
 use overlay_client::Client;
 use overlay_core::TableSchema;
 use overlay_core::api::failure::Failure;
@@ -126,7 +126,12 @@ async fn dispatch(
     console: ConsoleFiles,
 ) -> Result<Value, OperationError> {
     Ok(match operation {
-        Operation::ListParameters => json!(parameters::list(cluster, table).await?),
+        Operation::Series => {
+            let membership = &cluster.writer.node.membership;
+            let memory_bytes_max = membership.config().limits.memory_bytes_max;
+            let request: series::Request = parse(arguments)?;
+            Box::pin(request.run(cluster, table, membership.unix_ms(), memory_bytes_max)).await?
+        }
         Operation::ListFlags => {
             let Filter { parameter, site_id } = parse(arguments)?;
             json!(flag::covering(cluster, table, parameter.as_deref(), site_id).await?)
