@@ -63,6 +63,9 @@ def test_a_complete_day_and_a_month_are_means_unless_they_are_named(node, hours,
     statistic = "sum" if column == "rain" else "mean"
     by_day = by_site(local(hours, column), "D")
     days = by_day.agg(statistic)[by_day.count() >= 18]
+    if column == "o3":
+        # Without the next morning, the last day has too few 8-hour means to be complete.
+        days = days.drop(pd.Timestamp("2024-06-03"), level="time")
     expected = {"hour": local(hours, column), "day": days, "month": by_site(days, "MS").agg(statistic)}
     for step, values in expected.items():
         found = frames(node, "city", parameter={"name": PARAMETERS[column]}, step=step)
@@ -87,8 +90,8 @@ def test_the_patterns_of_a_site_are_means(node, hours):
 
 def test_a_published_maximum_is_named(node):
     header = "Date,Source,Site ID,POC,Daily Max 8-hour Ozone Concentration,Units,Daily AQI Value,Local Site Name,Daily Obs Count"
-    header += ",Percent Complete,AQS Parameter Code,Site Latitude,Site Longitude"
-    lines = [f"06/0{day}/2023,AQS,510030001,1,{ppm},ppm,50,School,17,100,44201,38.07,-78.5" for day, ppm in [(1, 0.04), (2, 0.05)]]
+    header += ",Percent Complete,AQS Parameter Code,AQS Parameter Description,Site Latitude,Site Longitude"
+    lines = [f"06/0{day}/2023,AQS,510030001,1,{ppm},ppm,50,School,17,100,44201,Ozone,38.07,-78.5" for day, ppm in [(1, 0.04), (2, 0.05)]]
     with open(f"{node.dir}/peaks.csv", "w") as file:
         file.write("\n".join([header, *lines]))
     node.run("import", "peaks.csv", "--preset", "aqs-airdata")

@@ -214,4 +214,13 @@ test("a table without coordinates has its sites and charts, and a day or month i
   await select(page, "Step").selectOption("day");
   await expect(sites.first()).toHaveText("kerb24 ppb · AQI 93");
   await expect(page.getByText("Daily mean; AQI of the max 1-hour mean")).toBeVisible();
+
+  // The US rates an hour of a gas by mass, but not its day.
+  await cluster.overlay(..."table declare gas --site site --value no2=NO2:UG/M3 --checked --duration 1h".split(" "));
+  await page.reload();
+  await expect(sites).toHaveText(["kerb24 µg/m³", "park5 µg/m³"]);
+  await expect(page.getByRole("list", { name: "NO2 (µg/m³)" })).toBeVisible();
+  await select(page, "Step").selectOption("hour");
+  await expect(sites.first()).toContainText("AQI");
+  await expect(days).toHaveText(["5", "5"]);
 });

@@ -72,7 +72,7 @@ test("a table with recent rows opens at the present and follows it", async ({ pa
   await expect(region(page, "Map")).toContainText("Raw readings");
   await select(page, "Step").selectOption("hour");
   await expect(region(page, "Silent sites")).toHaveCount(0);
-  await expect(region(page, "Map")).toContainText("No coordinates for 1 site. Place lost");
+  await expect(region(page, "Map")).toContainText("No coordinates for 1 site. Add them");
   await button(page, "Options").click();
   await select(page, "Silent after").selectOption("5 min");
   await expect(items(page, "Silent sites")).toHaveText([/^park/]);

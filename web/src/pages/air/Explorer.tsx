@@ -138,7 +138,7 @@ export function Explorer({ selection, overview, scale, indexScale, following, ch
   const unplaced = placed < sites.length && (
     <p class="note unplaced">
       No coordinates for {count(sites.length - placed, "site")}.{" "}
-      {source.network && <a href={href("sensors", { table, site: sites[placed]!.key })}>Place {sites[placed]!.name}</a>}
+      {source.network && <a href={href("sensors", { table, site: sites[placed]!.key })}>Add them</a>}
     </p>
   );
   return (

@@ -13,7 +13,7 @@ import { formatMeasure, type Scale } from "../../map/readings";
 import { Card, Pending, Scroll } from "../../ui/content";
 import { Button } from "../../ui/controls";
 import { loadPatterns, type Day, type Parameter, type Selection, type Site } from "./data";
-import { describeNamed } from "./scale";
+import { describeNamed, valueScale } from "./scale";
 import { stretchAt } from "./stretch";
 import { chartOption, TimeSeries } from "./TimeSeries";
 
@@ -55,10 +55,12 @@ export function SitePanel(props: SitePanelProps) {
   const last = data?.days.at(-1);
   const local = last?.time_zone && isInstant ? standardTime(time_ms, last.time_zone) : wallClock(time_ms, timeZone);
   const today = Math.floor(local / DAY_MS) * DAY_MS;
-  const statistic = scale.label ? parameter.rated_by : last?.statistic || "mean";
+  // An hour may have an index although its day has none.
+  const dayScale = useMemo(() => (scale.label && !parameter.rated_by ? valueScale([site], parameter) : scale), [scale]);
+  const statistic = dayScale.label ? parameter.rated_by : last?.statistic || "mean";
   const dateOf = (ms: number) => dateTime(wallClock(ms, timeZone)).slice(0, 10);
   const calendar = useMemo(
-    () => data && <Calendar days={data.days} {...{ today, scale, indexScale, parameter }} />,
+    () => data && <Calendar days={data.days} scale={dayScale} {...{ today, indexScale, parameter }} />,
     [data, today, scale],
   );
 
@@ -101,7 +103,7 @@ export function SitePanel(props: SitePanelProps) {
               <h3>
                 Calendar{" "}
                 <span class="note">
-                  {scale.title}, daily {statistic}
+                  {dayScale.title}, daily {statistic}
                 </span>
               </h3>
               {calendar}

@@ -13,8 +13,8 @@ interface Description {
   unit: string;
   is_daily: boolean;
   is_additive: boolean;
-  /** The statistic from which the index of a day is computed. */
-  rated_by: string;
+  /** The statistic from which the index of a day is computed, if days have one. */
+  rated_by: string | null;
   has_other_units: boolean;
 }
 

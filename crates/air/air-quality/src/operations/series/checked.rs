@@ -134,11 +134,15 @@ pub async fn channels(selection: &Selection<'_>, site: &str, period: Period) -> 
 /// sum of rain, or a maximum that was published without a mean. The `value` of the view is a maximum for most gases.
 fn days(selection: &Selection<'_>, condition: &str) -> Result<String> {
     let lacks_mean = "mean IS NULL OR statistic = 'sum'";
+    // DISTINCT ON would sort once for each column.
     Ok(format!(
-        "SELECT DISTINCT ON (site_id, day) site_id AS site, day, complete, aqi, flagged, latitude, longitude, time_zone,
-            CASE WHEN {lacks_mean} THEN coalesce(value, partial_value) ELSE mean END AS amount,
-            CASE WHEN {lacks_mean} THEN nullif(statistic::text, 'mean') END AS named
-        {} {condition} ORDER BY site_id, day, {DAY_ORDER}",
+        "SELECT * FROM (
+            SELECT site_id AS site, day, complete, aqi, flagged, latitude, longitude, time_zone,
+                CASE WHEN {lacks_mean} THEN coalesce(value, partial_value) ELSE mean END AS amount,
+                CASE WHEN {lacks_mean} THEN nullif(statistic::text, 'mean') END AS named,
+                row_number() OVER (PARTITION BY site_id, day ORDER BY {DAY_ORDER}) AS precedence
+            {} {condition}
+        ) AS instruments WHERE precedence = 1",
         rows(selection, "daily", "")?
     ))
 }

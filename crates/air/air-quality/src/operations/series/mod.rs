@@ -73,12 +73,12 @@ impl Request {
     /// Fails if the table lacks the columns, the views or the parameter, or if a result has too many rows.
     pub async fn run(self, cluster: &dyn Cluster, table: &str, now_ms: u64, memory_bytes_max: u64) -> Result<Value> {
         let Request { part, columns, mut parameter, step, site, from_ms, to_ms, age_ms } = self;
-        if part == Part::Parameters || parameter.parts.is_empty() {
-            let all = parameters::list(cluster, table, columns.as_ref()).await?;
-            if part == Part::Parameters {
-                return Ok(json!(all));
-            }
-            let Some(found) = all.into_iter().find(|other| other.name == parameter.name) else {
+        let list = || parameters::list(cluster, table, columns.as_ref());
+        if part == Part::Parameters {
+            return Ok(json!(list().await?));
+        }
+        if parameter.parts.is_empty() {
+            let Some(found) = list().await?.into_iter().find(|other| other.name == parameter.name) else {
                 let message = format!("{table} has no parameter {:.64}; request the part parameters", parameter.name);
                 return Err(Failure::new(Reason::InvalidQuery, message).into());
             };

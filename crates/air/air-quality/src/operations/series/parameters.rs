@@ -7,6 +7,7 @@ use overlay_air_rules::daily::Rules;
 use overlay_air_rules::kind::Kind;
 use overlay_air_rules::source::is_validated;
 use overlay_air_rules::units::convert_unit;
+use overlay_core::aqi::Standard;
 use overlay_core::quote::{identifier, literal};
 use overlay_core::supporting::CALIBRATIONS;
 use serde::{Deserialize, Serialize};
@@ -33,8 +34,8 @@ pub struct Parameter {
     pub is_final: bool,
     /// Whether the value of a period is the sum of its parts.
     pub is_additive: bool,
-    /// The statistic from which the index of a day is computed, such as `max 8-hour mean`.
-    pub rated_by: String,
+    /// The statistic from which the index of a day is computed, such as `max 8-hour mean`, if days have one.
+    pub rated_by: Option<String>,
     /// Whether another parameter has the same name.
     pub has_other_units: bool,
     /// In order of precedence.
@@ -126,7 +127,7 @@ async fn of_columns(cluster: &dyn Cluster, table: &str, columns: &Columns) -> Re
         name,
         unit,
         is_daily: columns.is_daily,
-        rated_by: "mean".to_owned(),
+        rated_by: Some("mean".to_owned()),
         parts: vec![StoredPart::default()],
         ..Parameter::default()
     };
@@ -147,13 +148,14 @@ async fn of_network(cluster: &dyn Cluster, table: &str) -> Result<Vec<Parameter>
                 _ => &stored_unit,
             };
             let rules = Rules::new(&name, unit).under(tables.jurisdiction());
+            let has_index = rules.aqi(0.0, 0, Some(Standard::Revision2024)).is_some();
             let new = Parameter {
                 name: name.clone(),
                 unit: unit.to_owned(),
                 is_daily: true,
                 is_final: !is_calibrated && substitute.is_none() && tables.only_member().is_some(),
                 is_additive: rules.kind.is_additive(),
-                rated_by: rules.rated_statistic().name().to_owned(),
+                rated_by: has_index.then(|| rules.rated_statistic().name().to_owned()),
                 ..Parameter::default()
             };
             let parameter = find_or_push(&mut parameters, new, |other| other.name == name && other.unit == unit);

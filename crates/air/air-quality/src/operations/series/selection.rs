@@ -219,6 +219,7 @@ impl<'a> Selection<'a> {
         let index = match (&self.network, &scan.index) {
             // The views rate neither a single reading nor a month.
             (Some(_), _) if matches!(self.step, Step::Minute | Step::Month) => None,
+            (Some(_), _) if self.step == Step::Day && self.parameter.rated_by.is_none() => None,
             (_, Some(index)) => Some(aggregate(index)),
             (Some(network), None) => Some(self.hourly_index(network, &value)),
             (None, None) => plain_index(&self.parameter, &value),
