@@ -14,7 +14,7 @@ pytestmark = pytest.mark.step("air-quality")
 SEED = 7
 # It has no daylight saving time, so the days of the session are those of the sites.
 TIME_ZONE = "Asia/Shanghai"
-PARAMETERS = {"no2": "NO2", "o3": "OZONE", "rain": "PRECIP"}
+PARAMETERS = {"no2": "NO2", "co": "CO", "rain": "PRECIP"}
 
 
 @pytest.fixture(scope="module")
@@ -33,7 +33,7 @@ def node(hours):
     with Node() as node:
         hours.to_csv(f"{node.dir}/city.csv", index=False)
         node.run("import", "city.csv")
-        values = "--value no2=NO2:PPB --value o3=OZONE:PPB --value rain=PRECIP:MM"
+        values = "--value no2=NO2:PPB --value co=CO:PPM --value rain=PRECIP:MM"
         node.run(*f"table declare city --site site {values} --checked --duration 1h --time-zone {TIME_ZONE}".split())
         yield node
 
@@ -63,9 +63,6 @@ def test_a_complete_day_and_a_month_are_means_unless_they_are_named(node, hours,
     statistic = "sum" if column == "rain" else "mean"
     by_day = by_site(local(hours, column), "D")
     days = by_day.agg(statistic)[by_day.count() >= 18]
-    if column == "o3":
-        # Without the next morning, the last day has too few 8-hour means to be complete.
-        days = days.drop(pd.Timestamp("2024-06-03"), level="time")
     expected = {"hour": local(hours, column), "day": days, "month": by_site(days, "MS").agg(statistic)}
     for step, values in expected.items():
         found = frames(node, "city", parameter={"name": PARAMETERS[column]}, step=step)
@@ -93,7 +90,7 @@ def test_a_published_maximum_is_named(node):
     header += ",Percent Complete,AQS Parameter Code,AQS Parameter Description,Site Latitude,Site Longitude"
     lines = [f"06/0{day}/2023,AQS,510030001,1,{ppm},ppm,50,School,17,100,44201,Ozone,38.07,-78.5" for day, ppm in [(1, 0.04), (2, 0.05)]]
     with open(f"{node.dir}/peaks.csv", "w") as file:
-        file.write("\n".join([header, *lines]))
+        file.write("\n".join([header, *lines, ""]))
     node.run("import", "peaks.csv", "--preset", "aqs-airdata")
     for step, values, statistic in ("day", [0.04, 0.05], "max 8-hour mean"), ("month", [0.045], "mean of daily max 8-hour mean"):
         found = frames(node, "peaks", parameter={"name": "OZONE"}, step=step).sort_index()
