@@ -136,8 +136,16 @@ test("a phone's first screen answers in at most 45 words, in every situation and
       rising(400, 6),
       faulty,
       RED,
-      /^AQI 168 Air quality is unhealthy\. Getting worse Warning near Bakery: Hazardous Limit.*Unconfirmed/,
+      /^AQI 168 Air quality is unhealthy\. Getting worse Limit .* Warning near Bakery: Hazardous .*Unconfirmed/,
     ],
+    [
+      { aqi: 120, category: 3, trend: "worsening", warning: local(400, 6) },
+      rising(400, 6),
+      { aqi: 250 },
+      ORANGE,
+      /^AQI 120 .* Near you: Avoid outdoor exertion.* Warning near Bakery: Hazardous/,
+    ],
+    [{}, {}, { may_miss_smoke: true }, GREEN, /^AQI 31 Air quality is good\. Enjoy .* If you see or smell smoke/],
     [
       { trend: "worsening", warning: local(120, 3) },
       { ...rising(120, 3), name: null },
@@ -150,7 +158,7 @@ test("a phone's first screen answers in at most 45 words, in every situation and
       rising(130, 3),
       rising(120, 3),
       ORANGE,
-      /^AQI 120 Air quality is unhealthy for sensitive groups\. Up from AQI 31 Warning near Bakery/,
+      /^AQI 120 Air quality is unhealthy for sensitive groups\. Up from AQI 31 Children.* Warning near Bakery/,
     ],
     [
       { is_wide: true, trend: "worsening" },
@@ -181,6 +189,8 @@ test("a phone's first screen answers in at most 45 words, in every situation and
     const words = await page.evaluate(visibleWords);
     expect(words.join(" ").replace("English Air in our town ", "")).toMatch(text);
     expect(words.length, words.join(" ")).toBeLessThanOrEqual(45);
+    if (bakery.warning?.category === 6)
+      await expect(page.locator(".headline details")).toContainText("Near there: Everyone");
     expect(await seriousViolations(page)).toEqual([]);
     for (const code of Object.keys(LANGUAGES)) {
       await page.locator("header select").selectOption(code);

@@ -15,10 +15,12 @@ const ARROWS = { improving: TrendingDown, steady: MoveRight, worsening: Trending
 interface HeadlineProps {
   network: Network;
   sensors: Sensors;
+  /** The visitor's sensor. */
+  own?: number;
   onSelect: (site: number) => void;
 }
 
-export function Headline({ network, sensors, onSelect }: HeadlineProps) {
+export function Headline({ network, sensors, own, onSelect }: HeadlineProps) {
   const { summary, generated_at } = network;
   const { warning } = summary;
   const { sites, scale } = sensors;
@@ -47,9 +49,23 @@ export function Headline({ network, sensors, onSelect }: HeadlineProps) {
   const staleTime = isStale ? formatTime(generated_at, timeZoneOf(network)) : undefined;
   const worse = findWorse(network, sites);
   // Beside a place with harmful air, the only advice must not be to go outdoors.
-  const isLocal = worse !== undefined && !isHarmful(network.scale, category);
-  const advised = isLocal ? worse.category : category;
-  const scope = isLocal ? headline.nearThere : isStale ? headline.atThatLevel : "{advice}";
+  const isLocal = worse !== undefined && worse.category > category && !isHarmful(network.scale, category);
+  let advised = isLocal ? worse.category : category;
+  let scope = isLocal ? headline.nearThere : isStale ? headline.atThatLevel : "{advice}";
+  const ownCategory = own === undefined ? 0 : sensors.classes[own]! + 1;
+  if (ownCategory > advised) {
+    advised = ownCategory;
+    scope = headline.nearYou;
+  }
+  const isIsolated = summary.may_miss_smoke || (own !== undefined && sites[own]!.may_miss_smoke);
+  const mayMissSmoke = isIsolated && !isHarmful(network.scale, category);
+  const advice = (
+    <p class="advice">
+      {fill(scope, { advice: briefAdvice(network.scale, advised) })} {mayMissSmoke && !worse && texts().warning.unsure}
+    </p>
+  );
+  // Below the place, milder advice would seem to be meant for it.
+  const isAdviceBelow = scope === headline.nearThere;
   return (
     <section class="card headline" aria-label={headline.title} style={colorsOf(scale, category - 1)}>
       <p class="figure">
@@ -61,13 +77,11 @@ export function Headline({ network, sensors, onSelect }: HeadlineProps) {
         </h2>
         {!isStale && <Trend {...{ network, scale, isSudden }} />}
       </div>
+      {!isAdviceBelow && advice}
       <div aria-live="polite">
         {worse && <Place {...{ sensors, worse, onSelect }} others={isSudden ? 0 : worse.others} />}
       </div>
-      <p class="advice">
-        {fill(scope, { advice: briefAdvice(network.scale, advised) })}{" "}
-        {summary.may_miss_smoke && !worse && texts().warning.unsure}
-      </p>
+      {isAdviceBelow && advice}
       <details>
         <summary>{headline.details}</summary>
         <p>
@@ -79,9 +93,13 @@ export function Headline({ network, sensors, onSelect }: HeadlineProps) {
             </a>
           </span>
         </p>
-        {2 * Math.max(category, worse?.category ?? 0) > scale.classes.length && <SmokeActions />}
+        {worse && worse.category > advised && (
+          <p>{fill(headline.nearThere, { advice: index.categories[worse.category - 1]!.advice })}</p>
+        )}
+        {2 * Math.max(advised, worse?.category ?? 0) > scale.classes.length && <SmokeActions />}
         <p class="note">
           {warning && `${texts().warning.delay} `}
+          {mayMissSmoke && `${texts().warning.isolated} `}
           {summary.sensors > 0 && `${describeBasis(summary, sites.length)} `}
           {sites.some((site) => site.value_low !== null) ? error.choose : error.unknown}
         </p>

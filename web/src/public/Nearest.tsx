@@ -27,6 +27,12 @@ interface NearestProps {
   onSelect: (site: number) => void;
 }
 
+/** Returns the visitor's sensor, if one is near enough to measure the same air. */
+export function findOwn(sensors: Sensors): number | undefined {
+  const nearest = saved.value && findNearest(sensors, saved.value);
+  return nearest && nearest.km <= NEAR_KM_MAX ? nearest.site : undefined;
+}
+
 export function Nearest({ network, sensors, onSelect }: NearestProps) {
   const position = saved.value;
   const words = texts().nearest;
@@ -59,8 +65,6 @@ export function Nearest({ network, sensors, onSelect }: NearestProps) {
     if (!position || !nearest) return texts().headline.noValues;
     const notes = [];
     if (nearest.km > NEAR_KM_MAX) notes.push(words.far);
-    if (sensors.sites[nearest.site]!.may_miss_smoke && !network.summary.may_miss_smoke)
-      notes.push(texts().warning.unsure);
     if (position.accuracy > ACCURACY_M_MAX) {
       notes.push(fill(words.inaccurate, { distance: formatDistance(position.accuracy / 1000, network.time_zone) }));
     }

@@ -10,7 +10,7 @@ import { CSV_PATH, loadNetwork, NotPublished, timeZoneOf, type Network } from ".
 import { Headline } from "./Headline";
 import { fill, formatTime, language, LANGUAGES, plural, texts, usesMiles } from "./language";
 import { LanguageSelect } from "./LanguageSelect";
-import { Nearest } from "./Nearest";
+import { findOwn, Nearest } from "./Nearest";
 import { SensorDetails } from "./SensorDetails";
 import { SensorList } from "./SensorList";
 import { describeAge, describeSensor, useSensors, type Sensors } from "./sensors";
@@ -98,7 +98,7 @@ function Whole({ network }: { network: Network }) {
     <>
       <div ref={parts} class="sensors">
         <div class="glance">
-          <Headline {...{ network, sensors, onSelect }} />
+          <Headline {...{ network, sensors, onSelect }} own={findOwn(sensors)} />
           {network.sites.length > 0 && <Nearest {...{ network, sensors, onSelect }} />}
           <MapCard {...{ network, sensors, selected, onSelect }} />
         </div>
