@@ -140,6 +140,8 @@ def test_nothing_reassures_ten_minutes_after_smoke_arrives(seed):
         for index, caution in CAUTION.items():
             published = page(node, index)
             assert shown(published["summary"]) >= caution, index
+            # Only a widespread warning reaches the headline.
+            assert published["summary"]["aqi"] >= caution or published["summary"]["warning"]["is_widespread"], index
             assert published["summary"]["trend"] not in ("improving", "steady"), index
             warned = {site["name"] for site in published["sites"] if shown(site) is not None}
             assert healthy | {"blocked 0", "stuck 0", "unconfirmed 0"} <= warned, index
@@ -187,6 +189,19 @@ def test_steady_smoke_warns_at_no_working_sensor():
         published = page(node, "us")
         assert [it["warning"] for it in [published["summary"], *published["sites"]]] == [None] * 6
         assert {it["values"]["warning_aqi"] for it in firing(node, "us")} == {None}
+
+
+def test_only_a_steep_rise_warns_indoors():
+    now = int(time.time())
+    lines = ["time,sensor,lat,lon,pm25,site_status"]
+    for site, latest in {"steady": 39, "filling": 600}.items():
+        lines += [f"{timestamp(now - age)},{site},48,11,{latest if age < 360 else 32 + age % 7 / 10},indoor" for age in range(0, 3 * HOUR, 120)]
+    with Node() as node:
+        (node.dir / "air.csv").write_text("\n".join(lines) + "\n")
+        node.run("import", "air.csv")
+        node.run(*f"{DECLARE} --value pm25".split())
+        found = node.query("SELECT site_id, site_status, warning FROM air_current ORDER BY 1").fetchall()
+        assert found == [("filling", "indoor", "rising"), ("steady", "indoor", None)]
 
 
 def test_a_lone_sensor_that_fails_as_smoke_arrives_does_not_reassure():

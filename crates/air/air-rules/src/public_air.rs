@@ -108,7 +108,12 @@ impl PublicAir {
         let mut all = Vec::from_iter(sites.iter().map(|site| PublicAir::of(index, site)));
         for parameter in warning::PARAMETERS {
             let levels = Vec::from_iter(sites.iter().map(|site| site.level(parameter)));
-            for (air, warning) in all.iter_mut().zip(warnings(index, parameter, &levels)) {
+            for ((air, site), warning) in all.iter_mut().zip(&sites).zip(warnings(index, parameter, &levels)) {
+                // A sensor that reads smoke keeps its category, also if only its neighbours measure PM10.
+                let reads_smoke = site.level(PM25).category.is_some_and(|it| !is_reassuring(index, it));
+                if reads_smoke && site.fresh(parameter).is_none() {
+                    continue;
+                }
                 if warning.map(|it| it.category) > air.advised_category() {
                     air.warning = warning;
                 }
@@ -370,6 +375,17 @@ mod tests {
         let all = PublicAir::of_sites(AirIndex::Us, sites);
         let found = Vec::from_iter(all.iter().map(|air| (air.warning.map(|it| it.kind.name()), air.may_miss_smoke)));
         assert_eq!(found, [(None, false), (None, false), (Some("nearby"), false), (None, true)]);
+    }
+
+    #[test]
+    fn the_pm10_of_neighbours_warns_a_site_without_it_only_if_its_index_reassures() {
+        for (level, aqi, is_warned) in [(70.0, 161, false), (20.0, 71, true)] {
+            let fine = Pollutant { value: Some(level), latest: Some(level), ..rated(PM25, aqi) };
+            let coarse = Pollutant { value: Some(400.0), latest: Some(400.0), ..rated(PM10, 266) };
+            let sites = [vec![fine.clone()], vec![fine.clone(), coarse.clone()], vec![fine, coarse]];
+            let sites = sites.map(|pollutants| SiteState { pollutants, ..SiteState::default() });
+            assert_eq!(PublicAir::of_sites(AirIndex::Us, sites.into())[0].warning.is_some(), is_warned, "{level}");
+        }
     }
 
     #[test]

@@ -19,7 +19,7 @@ pub const PARAMETERS: [&str; 2] = ["PM2.5", "PM10"];
 pub const LATEST_S: i64 = 330;
 
 /// A level is much worse than another if it is this many times as high.
-const MUCH_WORSE_RATIO: f64 = 1.5;
+pub const MUCH_WORSE_RATIO: f64 = 1.5;
 /// This ratio suffices if the index reassures and the level does not, unless it only sets working neighbours apart.
 const WORSE_RATIO: f64 = 1.1;
 /// The least and the greatest number of neighbours, and their greatest distance.
@@ -73,7 +73,7 @@ pub struct AreaWarning {
     pub aqi: i32,
     pub category: i8,
     pub sensors: usize,
-    /// Whether the median site has worse air than the headline says, once each warning counts instead of its index.
+    /// Whether half of the sites have one, or the median site needs stricter advice once each warning replaces its index.
     pub is_widespread: bool,
 }
 
@@ -266,9 +266,10 @@ impl AreaWarning {
             }
         }
         let sensors = warned.len();
+        let are_most_warned = 2 * sensors >= all.len();
         let local = upper_median(index, warned)?;
         let (aqi, category) = upper_median(index, all)?;
-        if Some(category) > headline && !is_reassuring(index, category) {
+        if are_most_warned || (Some(category) > headline && !is_reassuring(index, category)) {
             return Some(AreaWarning { aqi, category, sensors, is_widespread: true });
         }
         Some(AreaWarning { aqi: local.0, category: local.1, sensors, is_widespread: false })
@@ -428,5 +429,15 @@ mod tests {
         assert_eq!(widespread(&[28, 28], &[168, 400]), Some(168));
         assert_eq!(widespread(&[28, 28, 160, 160], &[400]), Some(160));
         assert_eq!(widespread(&[28, 28, 60, 60], &[400]), None);
+    }
+
+    #[test]
+    fn warnings_at_most_sites_are_widespread_under_every_index() {
+        for index in [AirIndex::Us, AirIndex::Eu, AirIndex::Uk, AirIndex::India, AirIndex::Canada] {
+            let sites = vec![site(index, 3.0, 45.0); 3];
+            let aqi = hourly_index(index, "PM2.5", 3.0, Unit::MICROGRAMS);
+            let levels = Vec::from_iter(warnings(index, "PM2.5", &sites).into_iter().map(|warning| (aqi, warning)));
+            assert!(AreaWarning::of(index, &levels, Some(1)).unwrap().is_widespread, "{index:?}");
+        }
     }
 }

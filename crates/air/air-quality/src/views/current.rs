@@ -5,6 +5,7 @@
 
 use overlay_air_rules::silence::{AGENCY_STALE_HOURS, HOURLY_SENSOR_STALE_HOURS, SENSOR_STALE_HOURS};
 use overlay_air_rules::site_status::SiteStatus;
+use overlay_air_rules::warning::MUCH_WORSE_RATIO;
 use overlay_core::air_index::AirIndex;
 use overlay_core::quote::{identifier, literal};
 use overlay_planner::extension::ViewArguments;
@@ -73,7 +74,8 @@ pub fn query(table: &str, own_index: AirIndex, arguments: &ViewArguments) -> Res
 
 /// Adds the columns of the warning to `indices`.
 ///
-/// PM10 includes PM2.5, so its index reassures nobody while that of PM2.5 is worse. Only ambient air has warnings.
+/// PM10 includes PM2.5, so its index reassures nobody while that of PM2.5 is worse. A filter on `parameter`
+/// therefore cannot skip the others. The advice is for the outdoors, so an indoor site is warned only of a steep rise.
 fn with_warnings(index: AirIndex, indices: &str) -> String {
     format!(
         "SELECT site_id, parameter, unit, last_utc, raw, value, value_low, value_high, status, calibration, aqi, category,
@@ -82,7 +84,8 @@ fn with_warnings(index: AirIndex, indices: &str) -> String {
         FROM (
             SELECT *, index_warning({name}, parameter::text, CASE WHEN {is_ambient} THEN latitude END, longitude,
                 ({is_public}) IS TRUE, unit::text, value, CASE WHEN NOT is_stale THEN greatest(category, fine) END,
-                CASE WHEN {is_ambient} THEN latest END) OVER (PARTITION BY parameter) AS finding
+                CASE WHEN {is_ambient} OR (latest < {MUCH_WORSE_RATIO} * value) IS NOT TRUE THEN latest END)
+                OVER (PARTITION BY parameter) AS finding
             FROM (
                 SELECT *, max(CASE WHEN parameter = 'PM2.5' AND NOT is_stale THEN category END)
                     OVER (PARTITION BY site_id) AS fine
