@@ -224,3 +224,10 @@ test("a table without coordinates has its sites and charts, and a day or month i
   await expect(sites.first()).toContainText("AQI");
   await expect(days).toHaveText(["5", "5"]);
 });
+
+test("a table whose coordinates are all missing can be shown without them", async ({ page, open, cluster }) => {
+  await cluster.importCsv("blank", ["time,site,lat,lon,no2", "2024-11-01T00:00Z,kerb,,,21"]);
+  await open("air?table=blank");
+  await button(page, "Ignore the coordinates").click();
+  await expect(region(page, "Sites").getByRole("listitem")).toHaveText(["kerbno2 21"]);
+});

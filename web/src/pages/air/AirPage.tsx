@@ -134,7 +134,17 @@ function TableView({ table, names }: { table: TableDescription; names: string[] 
   if (!hasValues(source)) {
     content = <Placeholder title="No values">Choose the column that has the readings.</Placeholder>;
   } else if (parameters.data?.length === 0 || overview.data?.sites.length === 0 || overview.data?.steps.length === 0) {
-    content = <Placeholder title="No readings">No row has a time, a site and a value.</Placeholder>;
+    const needsPosition = !network && source.latitude && source.longitude;
+    content = (
+      <Placeholder title="No readings">
+        <p>No row has a time, {needsPosition ? "valid coordinates" : "a site"} and a value.</p>
+        {needsPosition && (
+          <button class="button" onClick={() => setParams({ table: table.name, latitude: "" })}>
+            Ignore the coordinates
+          </button>
+        )}
+      </Placeholder>
+    );
   } else if (selection && overview.data && scale) {
     const silence_ms = silentMinutes && silentMinutes * MINUTE_MS;
     const following = { silence_ms, rulesVersion, onNewSites: setNewSites };
