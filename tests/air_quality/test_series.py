@@ -95,3 +95,37 @@ def test_a_published_maximum_is_named(node):
     for step, values, statistic in ("day", [0.04, 0.05], "max 8-hour mean"), ("month", [0.045], "mean of daily max 8-hour mean"):
         found = frames(node, "peaks", parameter={"name": "OZONE"}, step=step).sort_index()
         assert (list(found.value), set(found.statistic)) == (pytest.approx(values), {statistic})
+
+
+def import_aqs_days(node, table, code, name, unit, rows):
+    """Imports one site's rows of an AQS daily file: the POC, the day of June 2023, the event type, the mean and the maximum."""
+    header = "State Code,County Code,Site Num,Parameter Code,POC,Latitude,Longitude,Parameter Name,Sample Duration,Date Local"
+    header += ",Units of Measure,Event Type,Observation Percent,Arithmetic Mean,1st Max Value"
+    lines = [
+        f"51,003,0001,{code},{poc},38.07,-78.5,{name},1 HOUR,2023-06-0{day},{unit},{events},100,{mean},{peak}"
+        for poc, day, events, mean, peak in rows
+    ]
+    with open(f"{node.dir}/{table}.csv", "w") as file:
+        file.write("\n".join([header, *lines, ""]))
+    node.run("import", f"{table}.csv", "--preset", "aqs-daily")
+
+
+def daily_line(node, table, name):
+    return series(node, table, part="readings", parameter={"name": name}, step="day", site="840510030001")["raw"]["value"][::-1]
+
+
+def test_a_day_averages_the_monitors_of_a_site_and_keeps_its_smoke(node):
+    rows = [(1, 1, "None", 10, 10), (2, 1, "None", 30, 30), (1, 2, "Excluded", 4, 4), (1, 2, "Included", 80, 80)]
+    import_aqs_days(node, "twins", 88101, "PM2.5 - Local Conditions", "Micrograms/cubic meter (LC)", rows)
+    days = frames(node, "twins", parameter={"name": "PM2.5"}, step="day").sort_index()
+    # Those are the indices of 30 and 80 µg/m³ before May 2024 (EPA-454/B-18-007).
+    assert (list(days.value), list(days.aqi)) == ([20, 80], [89, 164])
+    assert list(frames(node, "twins", parameter={"name": "PM2.5"}, step="month").value) == [50]
+    assert daily_line(node, "twins", "PM2.5") == [20, 80]
+
+
+def test_the_map_and_the_line_prefer_a_published_mean_to_its_maximum(node):
+    import_aqs_days(node, "both", 42602, "Nitrogen dioxide (NO2)", "Parts per billion", [(1, 1, "None", 24, 93)])
+    day = frames(node, "both", parameter={"name": "NO2"}, step="day")
+    assert (list(day.value), list(day.aqi)) == ([24], [93])
+    assert daily_line(node, "both", "NO2") == [24]

@@ -16,8 +16,9 @@ use crate::operations::flag;
 use crate::operations::tables::Tables;
 use crate::views::current::{HOURS_MAX, pollutants};
 
-/// Sorts the rows that `TABLE_daily` has for one site and day. The first stands for the day.
-const DAY_ORDER: &str = "complete DESC NULLS LAST, value IS NULL, aqi IS NULL, source, variant NULLS FIRST, monitor_id";
+/// Sorts the rows that `TABLE_daily` has for one site and day. Those like the first stand for the day.
+const DAY_ORDER: &str =
+    "lacks_events, complete DESC, value IS NULL, aqi IS NULL, source, variant NULLS FIRST, monitor_id";
 /// The reading of a row of [`days`]. An incomplete day has none, and `reason` says why.
 const COMPLETE_DAY: &str = "CASE WHEN complete THEN amount END AS value, CASE WHEN complete THEN aqi END AS aqi,
     CASE WHEN amount IS NULL AND flagged > 0 THEN 'flagged' ELSE 'too few hours' END AS reason, named AS statistic";
@@ -132,17 +133,24 @@ pub async fn channels(selection: &Selection<'_>, site: &str, period: Period) -> 
 
 /// Returns the query of one row for each site and day. Its `amount` is the mean, unless `named` is another statistic: the
 /// sum of rain, or a maximum that was published without a mean. The `value` of the view is a maximum for most gases.
+///
+/// The monitors of a site are averaged, as in its hours and in a report. The index is the highest of theirs.
 fn days(selection: &Selection<'_>, condition: &str) -> Result<String> {
     let lacks_mean = "mean IS NULL OR statistic = 'sum'";
     // DISTINCT ON would sort once for each column.
     Ok(format!(
         "SELECT * FROM (
-            SELECT site_id AS site, day, complete, aqi, flagged, latitude, longitude, time_zone,
-                CASE WHEN {lacks_mean} THEN coalesce(value, partial_value) ELSE mean END AS amount,
-                CASE WHEN {lacks_mean} THEN nullif(statistic::text, 'mean') END AS named,
+            SELECT site_id AS site, day, complete, flagged, latitude, longitude, time_zone, named,
+                {} AS amount, max(aqi) OVER monitors AS aqi,
                 row_number() OVER (PARTITION BY site_id, day ORDER BY {DAY_ORDER}) AS precedence
-            {} {condition}
+            FROM (
+                SELECT *, CASE WHEN {lacks_mean} THEN coalesce(value, partial_value) ELSE mean END AS own,
+                    CASE WHEN {lacks_mean} THEN nullif(statistic::text, 'mean') END AS named,
+                    coalesce(variant::text, '') LIKE '%events excluded%' AS lacks_events
+                {} {condition}
+            ) AS series WINDOW monitors AS (PARTITION BY site_id, day, complete, lacks_events, source, unit, named)
         ) AS instruments WHERE precedence = 1",
+        selection.mean("own", "OVER monitors"),
         rows(selection, "daily", "")?
     ))
 }

@@ -252,7 +252,10 @@ fn variants(layout: &Layout<'_>, part: &StoredPart) -> Vec<String> {
     let variant = part.values.first().and_then(|&position| layout.values[position].variant.as_ref());
     let Some(column) = variant.and_then(|term| term.column()) else { return Vec::new() };
     let mut names = Vec::from_iter(part.variants.iter().map(String::as_str));
-    names.sort_by_key(|name| !CORRECTED_VARIANTS.contains(name));
+    // EPA also publishes a day without its smoke, and the maximum of a gas beside its mean.
+    names.sort_by_key(|name| {
+        (name.contains("events excluded"), !CORRECTED_VARIANTS.contains(name), !name.ends_with("; mean"))
+    });
     names.truncate(VARIANTS_MAX);
     names.into_iter().map(|name| is_text(&format!("{}::text", identifier(column)), name)).collect()
 }
