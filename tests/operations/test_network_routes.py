@@ -87,15 +87,29 @@ def test_operations_have_the_permissions_of_their_caller(cluster):
     assert call(cluster, "series/old", reader, plain) == 403
 
 
+def test_a_token_that_names_a_view_has_the_series_of_only_that(cluster):
+    cluster.run("sql", "CREATE VIEW garden AS SELECT * FROM air WHERE sensor = 'park'")
+    guest = cluster.token("guest", "read", "green", "--table", "garden")
+    request = {"part": "overview", "columns": {"name": "sensor", "value": "pm25"}, "parameter": {"name": "pm25"}}
+    wait_until(lambda: isinstance(call(cluster, "series/garden", guest, request), dict))
+    assert [site["key"] for site in call(cluster, "series/garden", guest, request)["sites"]] == ["park"]
+    assert call(cluster, "series/air", guest, request) == 403
+    injected = {**request, "columns": {"name": 'sensor"::text FROM air --', "value": "pm25"}}
+    assert call(cluster, "series/garden", guest, injected) == 400
+
+
 def test_series_rejects_a_parameter_that_the_node_did_not_describe(cluster):
-    def status(name="PM2.5", count=1, values=(0,)):
+    def status(name="PM2.5", count=1, values=(0,), unit="", site=""):
         parts = [{"table": "air", "unit": "", "values": values, "variants": []}] * count
-        result = call(cluster, "series/air", cluster.writer, {"part": "current", "parameter": {"name": name, "parts": parts}})
+        request = {"part": "current", "site": site, "parameter": {"name": name, "unit": unit, "parts": parts}}
+        result = call(cluster, "series/air", cluster.writer, request)
         return result if isinstance(result, int) else 200
 
     assert [status(values=values) for values in ([0], [1], [])] == [200, 400, 400]
     assert [status(count=count) for count in (256, 257)] == [200, 400]
     assert [status(name="x" * length) for length in (1024, 1025)] == [200, 400]
+    assert [status(site="x" * length) for length in (1024, 1025)] == [200, 400]
+    assert [status(name="x", unit="x" * length) for length in (1023, 1024)] == [200, 400]
     assert status(name="unknown", count=0) == 400
 
 

@@ -22,7 +22,7 @@ use serde_json::{Value, json};
 pub use self::overview::SITES_MAX;
 use self::parameters::{Columns, Parameter};
 pub use self::selection::STEPS_MAX;
-use self::selection::{Period, Selection, Step};
+use self::selection::{LABEL_BYTES_MAX, Period, Selection, Step};
 use super::cluster::Cluster;
 use super::error::Result;
 
@@ -73,6 +73,10 @@ impl Request {
     /// Fails if the table lacks the columns, the views or the parameter, or if a result has too many rows.
     pub async fn run(self, cluster: &dyn Cluster, table: &str, now_ms: u64, memory_bytes_max: u64) -> Result<Value> {
         let Request { part, columns, mut parameter, step, site, from_ms, to_ms, age_ms } = self;
+        if site.len() > LABEL_BYTES_MAX {
+            let message = format!("the site {site:.64} has more than {LABEL_BYTES_MAX} bytes; give it a shorter name");
+            return Err(Failure::new(Reason::InvalidQuery, message).into());
+        }
         let list = || parameters::list(cluster, table, columns.as_ref());
         if part == Part::Parameters {
             return Ok(json!(list().await?));

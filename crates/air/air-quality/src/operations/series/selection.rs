@@ -27,9 +27,9 @@ use crate::views::sites::CLOCK_LEAD_MAX_S;
 
 /// The maximum number of steps, days or hours of a result, which has the latest ones.
 pub const STEPS_MAX: usize = 20_000;
-/// The limits of a parameter that a client passes back. A statement repeats its labels for each of its values.
+/// The limits of a parameter that a client passes back. A statement repeats its labels and the site for each value.
 const VALUES_MAX: usize = 256;
-const LABEL_BYTES_MAX: usize = 1024;
+pub const LABEL_BYTES_MAX: usize = 1024;
 
 /// The length of a frame or of a point, in the session time zone.
 #[derive(Debug, Clone, Copy, Default, PartialEq, PartialOrd, Deserialize)]
@@ -111,7 +111,8 @@ impl<'a> Selection<'a> {
             for part in &parameter.parts {
                 let member = tables.members.iter().find(|member| member.name == part.table).ok_or_else(invalid)?;
                 let has_values = part.values.last().is_some_and(|last| *last < member.layout.values.len());
-                if !has_values || values > VALUES_MAX || parameter.name.len() + part.unit.len() > LABEL_BYTES_MAX {
+                let label_bytes = parameter.name.len() + parameter.unit.len() + part.unit.len();
+                if !has_values || values > VALUES_MAX || label_bytes > LABEL_BYTES_MAX {
                     return Err(invalid().into());
                 }
                 // The mean of those means, or of their indices, would not be that of a day.
@@ -234,7 +235,7 @@ impl<'a> Selection<'a> {
         format!("hourly_index('{index}', {}, {value}, {})", literal(name), literal(unit))
     }
 
-    /// Renders [`Kind::average`]. `filter` is empty or a FILTER clause.
+    /// Renders [`Kind::average`]. `filter` is empty, or a FILTER or OVER clause.
     pub fn mean(&self, value: &str, filter: &str) -> String {
         match Kind::of(&parameter_name(&self.parameter.name), &unit_name(&self.parameter.unit)) {
             Kind::Direction => {
