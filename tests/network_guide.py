@@ -86,13 +86,14 @@ history = json.loads(get_anonymously(f"/api/v1/public/air?site={published['schoo
 newest_s = max(point[0] for series in history for point in series["points"]) / 1000
 assert (last["school"]["time"].timestamp() - newest_s) / 3600 < 2, history
 
-# The report is that of the month in which the readings began. The town's standard time is 8 hours behind UTC.
+# The report is that of the first month with a complete day. The town's standard time is 8 hours behind UTC.
 hours = Counter(f"{row['time'] - timedelta(hours=8):%Y-%m-%d}" for row in readings if row["sensor"] == "library")
-days = {day for day in hours if day[:7] == min(hours)[:7]}
 html = Path("report.html").read_text(encoding="utf-8")
 calendar = dict(re.findall(r'<time datetime="([-\d]+)">\d+</time><strong>(.*?)</strong>', html))
+days = {day for day in hours if day[:7] == min(calendar)[:7]}
+assert min(calendar) <= min(day for day in hours if hours[day] == 24)
 rated = {day: float(value) for day, value in calendar.items() if value != "–"}
-assert days <= calendar.keys() and {day for day in days if hours[day] == 24} <= rated.keys() <= days, (hours, calendar)
+assert rated and days <= calendar.keys() and {day for day in days if hours[day] == 24} <= rated.keys() <= days, (hours, calendar)
 assert {name for name in urls if f">{name}<" in html} == WORKING | {"school", "farm"}
 
 # Each device also has a row in the table of sites.

@@ -21,10 +21,10 @@ def node(denver):
 
 
 def report(node, month):
-    """Returns the summary of a month, and the text from its section about excluded data."""
+    """Returns the verdict and the pictures of a month, and the text from its section about excluded data."""
     node.run("report", "air", "--month", month, "-o", "report.html")
     page = (node.dir / "report.html").read_text(encoding="utf-8")
-    return re.search('<ul id="summary">(.*?)</ul>', page)[1], re.sub("(<[^>]*>)+", " ", page.split("<h2>Excluded data")[1])
+    return re.search('id="summary"(.*?)<details', page)[1], re.sub("(<[^>]*>)+", " ", page.split("<h3>Excluded data")[1])
 
 
 def test_the_failed_sensor_loses_its_hours_and_the_others_keep_theirs(node):
@@ -58,10 +58,10 @@ def test_the_operator_overrules_a_period_and_takes_it_back(node):
 @pytest.mark.parametrize(("month", "doubt"), [("2018-08", "(unconfirmed|unlike neighbours) 2018-08-19"), ("2018-09", "probably indoors")])
 def test_a_report_names_the_fault_instead_of_ranking_it(node, month, doubt):
     summary, excluded = report(node, month)
-    assert "CS7" not in summary and "Hazardous" not in summary
-    assert "may have been faulty" in summary and re.search(f"CS7 {doubt}", excluded)
+    assert not re.search("CS7 [-+]|Hazardous", summary)
+    assert "without doubtful days of" in summary and re.search(f"CS7 {doubt}", excluded)
     if month == "2018-08":
         peak = re.search(r"Highest: \d\d:00, with ([\d.]+)", (node.dir / "report.html").read_text(encoding="utf-8"))[1]
         others = "FROM air_checked WHERE parameter = 'PM2.5' AND site_id <> 'CS7' AND local_time < '2018-09-01'"
-        means = node.query(f"SELECT avg(value) {others} GROUP BY extract(hour FROM local_time)").fetchall()
+        means = node.query(f"SELECT avg(mean) FROM (SELECT local_time, avg(value) AS mean {others} GROUP BY 1) GROUP BY extract(hour FROM local_time)").fetchall()
         assert float(peak) == pytest.approx(max(means)[0], abs=0.05)

@@ -92,9 +92,9 @@ def test_guide_combines_live_readings_history_and_monitors(cluster):
     days = rows(cluster, "SELECT complete FROM air_daily WHERE site_id = 'library' AND parameter = 'PM2.5' ORDER BY day")
     assert set(days[1:-1]) == {"true"}
 
-    cluster.run("report", "air", "-o", "report.html")
+    cluster.run("report", "air", "--parameter", "pm25", "-o", "report.html")
     report = (cluster.dir / "report.html").read_text(encoding="utf-8")
-    assert report.count(">library") == report.count(">Agency") > 0
+    assert report.count("<td>library") == report.count("<td>Agency") > 0
 
 
 def test_rules_and_statuses_follow_a_table(cluster):

@@ -18,6 +18,7 @@ from .checks import check_series, clock_hours
 pytestmark = pytest.mark.step("calibrate")
 
 SEED = 1
+VERDICTS = "Verdicts, from the worst"
 OFFSET = pd.Timedelta(hours=12)
 JUNE = pd.date_range("2024-06-01", "2024-06-30")
 HOSTILE = "</script><img src=x> & \"O'Neil\""
@@ -32,20 +33,23 @@ CATEGORIES = {"Good": 9.0, "Moderate": 35.4, "Unhealthy for Sensitive Groups": 5
 
 
 class Page(HTMLParser):
-    """The texts of a page: `items` of lists, `paragraphs`, rows of `tables` by caption, and the data of `charts`."""
+    """The texts of a page: `items` of lists, `paragraphs`, rows of `tables` by caption, the data of `charts`, and the
+    `labels` and `circles` of maps."""
 
     def __init__(self, path):
         super().__init__()
         self.source = path.read_text()
         self.tags, self.items, self.paragraphs, self.tables, self.charts = set(), [], [], {}, {}
-        self.parts, self.row, self.caption = [], [], None
+        self.parts, self.row, self.caption, self.labels, self.circles = [], [], None, [], []
         self.feed(self.source)
         self.markup = re.sub(r"<(script|style)>.*?</\1>", "", self.source, flags=re.DOTALL)
 
     def handle_starttag(self, tag, attributes):
         self.tags.add(tag)
-        if tag in ("li", "p", "td", "caption"):
+        if tag in ("li", "p", "td", "caption", "th", "text"):
             self.parts = []
+        if tag == "circle":
+            self.circles.append([float(dict(attributes)[name]) for name in ("cx", "cy")])
         if data := dict(attributes).get("data-chart"):
             chart = json.loads(data)
             self.charts[chart["title"]] = {series["name"]: series["points"] for series in chart["series"]} | dict(chart["limits"])
@@ -59,6 +63,8 @@ class Page(HTMLParser):
             self.items.append(text)
         elif tag == "p":
             self.paragraphs.append(text)
+        elif tag == "text":
+            self.labels.append(text)
         elif tag == "caption":
             self.caption = text
         elif tag == "td":
@@ -84,7 +90,7 @@ def assert_text(actual, expected):
 
 def assert_paragraphs(page, expected, constants):
     """Compares the paragraphs that have a digit, after removing `constants`, so that no number escapes the test."""
-    pattern = "|".join([*map(re.escape, constants), "^Written by Overlay .*"])
+    pattern = "|".join([*map(re.escape, constants), "Written by Overlay .*"])
     texts = [text.replace("|", "") for text in page.paragraphs]
     assert_text([text for text in texts if re.search(r"\d", re.sub(pattern, "", text))], expected)
 
@@ -224,30 +230,26 @@ def test_every_number_of_a_month_equals_pandas(node, readings, options, chosen, 
     category = pd.cut(np.trunc((area * 10).round(8)) / 10, [0, *CATEGORIES.values()], labels=list(CATEGORIES))
     worst = pd.cut(highest, [0, *CATEGORIES.values()], labels=list(CATEGORIES))
     peak_category = worst[highest.idxmax()]
-    is_ranked = complete.count() >= 0.75 * area.count()
-    ranked = exact.mean()[is_ranked].sort_values(ascending=False)
+    medians = exact.median(axis=1)
+    same_days = exact.apply(lambda days: medians[days.notna()].sum())
+    is_ranked = (complete.count() >= 0.75 * area.count()) & (same_days >= 0.75 * medians.sum())
+    ranked = (100 * (exact.sum() / same_days - 1))[is_ranked].sort_values(ascending=False)
     limits = {"WHO 2021 guideline": 15, "US standard": 35}
     assert scope or ((complete > 35) & (complete < 35.5)).any(axis=None), "no day tests the rounding of the US standard"
     assert scope or set(hours.status) == {"ok", "extrapolated", "flagged", "out of range", "incomplete", "channels disagree"}
     assert list(is_ranked) == [site != "s4" for site in chosen] and area.isna().sum() == 1
     assert scope or ((incomplete > 35).any(axis=None) and first_day["s4"].day == 3)
 
+    area_days, site_days = count_above(area, 35), count_above(highest, 35)
     summary = [
-        f"The mean of all sites was ⟨{exact.mean(axis=None)}⟩ µg/m³ over {area.count()} days. The area's daily value was highest on "
-        f"{area.idxmax().day} June, at ⟨{area.max()}⟩ µg/m³, rated “{category[area.idxmax()]}”.",
-        f"The highest daily value of a single site was on {highest.idxmax().day} June, at ⟨{highest.max()}⟩ µg/m³, rated “{peak_category}”.",
-        *(
-            f"The area was above {limit} µg/m³ ({name}) on {count_above(compared[limit].median(axis=1), limit)} of {area.count()} days. "
-            f"At least one site was above it on {count_above(compared[limit].max(axis=1), limit)} days."
-            for name, limit in limits.items()
-        ),
-        f"Among the ranked sites, the mean was highest at {NAMES[ranked.index[0]]} (⟨{ranked.iloc[0]}⟩ µg/m³), and lowest at "
-        f"{NAMES[ranked.index[-1]]} (⟨{ranked.iloc[-1]}⟩ µg/m³).",
-        f"The report covers {len(chosen)} sites, and leaves out {len(hidden)}. Of {(31 - first_day.dt.day).sum()} site-days from each "
-        f"site's first reading in the month, {complete.count().sum()} are complete.",
-        f"The readings come from 1 sensor with a calibration or correction and {len(chosen) - 1} other sites.",
+        f"⟨{area.max()}⟩ µg/m³|highest day, median of {len(chosen)} sites",
+        "limit 35 (US standard)",
+        f"{100 * area.count() // 30}%",
+        f"Above on {area_days} of {area.count()} days" + (f"|at some site on {site_days} days" if site_days > area_days else ""),
+        "Unknown|needs two full months",
     ]
-    assert_text(page.items, summary)
+    assert_text(page.tables.pop(VERDICTS), [summary])
+    assert f"PM2.5 in June 2024 at {len(chosen)} sites" in page.paragraphs and not page.items
 
     cells = [""] * JUNE[0].weekday()
     for day in JUNE:
@@ -255,7 +257,7 @@ def test_every_number_of_a_month_equals_pandas(node, readings, options, chosen, 
         cell = f"{day.day}|⟨{area[day]}⟩|{category[day]}" if sites else f"{day.day}|–"
         if sites and worst[day] != category[day]:
             cell += f"|Worst site: {worst[day]}"
-        cells.append(f"{cell}|{sites} site{'s' * int(sites != 1)}" + (f"|{others} incomplete" if others else ""))
+        cells.append(cell + (f"|{sites} site{'s' * int(sites != 1)}" if sites else "") + (f"|{others} incomplete" if others else ""))
     assert_text(page.tables.pop("The area's daily value, in µg/m³"), [cells[start : start + 7] for start in range(0, 35, 7)])
     days_by_category = [[name, sum(category == name), sum(worst == name)] for name in CATEGORIES if name in {*category, *worst}]
     assert_text([row[:3] for row in page.tables.pop("Categories of the US AQI")], days_by_category)
@@ -264,27 +266,18 @@ def test_every_number_of_a_month_equals_pandas(node, readings, options, chosen, 
     [applied] = page.tables.pop("Calibrations and corrections applied")
     assert_text(applied[:3], ["linear from 2024-06-15", 1, hours.is_calibrated.sum()])
 
-    above, ranking, unranked, completeness = [], [], [], []
+    above, ranking = [], []
     for name, limit in limits.items():
         columns = compared[limit].median(axis=1), compared[limit].max(axis=1), unrounded.where(counts < 18)
         above.append([f"{limit} µg/m³ ({name})", *(count_above(days, limit) for days in columns)])
-    for rank, site in enumerate([*ranked.index, *is_ranked.index[~is_ranked]], 1):
+    for site in [*ranked.index, *is_ranked.index[~is_ranked]]:
         days = complete[site]
         days_above = [count_above(compared[limit][site], limit) for limit in limits.values()]
-        figures = [f"⟨{days.max()}⟩", *days_above, days.count()]
-        if is_ranked[site]:
-            ranking.append([rank, NAMES[site], f"⟨{ranked[site]}⟩", *figures])
-        else:
-            unranked.append([NAMES[site], *figures])
-        own = hours[hours.site == site]
-        own_hours = [own.value.count(), own.value.isna().sum(), own.is_calibrated.sum()]
-        own_days = [days.count(), incomplete[site].count(), values[site][first_day[site] :].isna().sum()]
-        completeness.append([NAMES[site], f"{first_day[site].day} June", *own_days, *own_hours])
+        excess = f"{round(ranked[site]):+}%" if is_ranked[site] else "not comparable"
+        ranking.append([NAMES[site], excess, f"⟨{exact[site].mean()}⟩", f"⟨{days.max()}⟩", *days_above, days.count()])
     tables = {
+        "PM2.5 by site, in µg/m³": ranking,
         "Days above each limit": above,
-        "Sites by the mean of their complete days, in µg/m³": ranking,
-        **({"Sites with too few complete days to compare, in µg/m³": unranked} if unranked else {}),
-        "Days and hours of each site, from the least complete": sorted(completeness, key=lambda row: row[2]),
         "Readings that the operator flagged": [["School", "", "2024-06-04 20:00", "2024-06-06 03:00", "<b>barbecue</b>"]],
         "Sites that are left out of every figure": [[status, 1] for status in hidden],
         "Stored calibrations": [["School", "2024-06-15 00:00", "no limit", "0.5000 + 0.6000 × raw", ""]],
@@ -292,17 +285,21 @@ def test_every_number_of_a_month_equals_pandas(node, readings, options, chosen, 
     assert list(page.tables) == list(tables)
     assert_text(list(page.tables.values()), list(tables.values()))
 
-    daily = page.charts["Daily values"]
-    assert_points(daily.pop("Area (median)"), range(30), area)
+    daily = page.charts["Daily mean of PM2.5"]
+    assert_points(daily.pop("Median"), range(30), area)
     assert_points(daily.pop("Highest site"), range(30), highest)
     assert daily == limits
-    weekdays = exact.median(axis=1).groupby(JUNE.day_name()).mean()[pd.date_range("2024-06-03", periods=7).day_name()]
-    times_of_day = hours.groupby(hours.local.dt.strftime("%H:00")).value.mean()
-    descriptions = []
-    for title, means in [("Mean of all sites by hour", times_of_day), ("Mean of the area by weekday", weekdays)]:
+    weekdays = medians.groupby(JUNE.strftime("%a")).mean()[pd.date_range("2024-06-03", periods=7).strftime("%a")]
+    # A day counts the same, however many sites it had.
+    all_sites = hours.groupby("local").value.mean()
+    times_of_day = all_sites.groupby(all_sites.index.strftime("%H:00")).mean()
+    descriptions = [f"Mean of {area.count()} days: ⟨{exact.mean(axis=1).mean()}⟩. Highest at any site: ⟨{highest.max()}⟩, “{peak_category}”."]
+    for title, means in [("Mean by hour", times_of_day), ("Mean by weekday", weekdays)]:
         assert_points(page.charts[title]["Mean"], range(len(means)), means)
-        descriptions.append(f"Highest: {means.idxmax()}, with ⟨{means.max()}⟩ µg/m³. Lowest: {means.idxmin()}, with ⟨{means.min()}⟩ µg/m³.")
-    assert_paragraphs(page, descriptions, ["PM2.5", "June 2024", "75%", "exceeded from 35.5 µg/m³", "within 5km"])
+        descriptions.append(f"Highest: {means.idxmax()}, with ⟨{means.max()}⟩ µg/m³.")
+    assert_paragraphs(page, descriptions, [f"PM2.5 in June 2024 at {len(chosen)} sites", "75%", "exceeded from 35.5 µg/m³", "within 5km"])
+    # Three sites share a position, and the highest stands for them.
+    assert page.labels[:-1] == ([f"{ranking[0][0]} {ranking[0][1]}", "Harbour"] if "s4" in chosen else [])
     notices = re.findall('<p class="notice">(.*?)</p>', page.markup)
     assert notices == ([f"This report is limited to {scope}."] if scope else [])
 
@@ -314,7 +311,7 @@ def test_every_number_of_a_month_equals_pandas(node, readings, options, chosen, 
 def test_options_choose_the_limits_the_names_and_the_sites(node):
     page = report(node, "--month", "2024-06", "--anonymous", "--limit", "Town goal=900", "--title", HOSTILE)
     assert page.tables["Days above each limit"] == [["900 µg/m³ (Town goal)", "0", "0", "0"]]
-    assert "No site had a complete day above 900 µg/m³ (Town goal)." in page.items
+    assert page.tables[VERDICTS][0][1:4] == ["limit 900 (Town goal)", "96%", "Within limit on 29 days"]
     assert not re.search("Library|School|Harbour|barbecue", page.markup) and "img" not in page.tags
     page = report(node, "--month", "2024-06", "--all-sites")
     assert "The kitchen" in page.markup and "not meant for the public" in page.markup
@@ -326,7 +323,7 @@ def test_an_empty_month_names_the_others_and_the_default_is_the_last(node):
     node.run("report", "air", "--month", "2024-06", "--site", "Airport", code=2, message='no site "Airport"')
     node.run("report", "air", "--month", "2024-06", "--near", "1,1", "--within", "9mi", code=2, message="at the chosen sites")
     assert not list(node.dir.glob("air-*.html"))
-    assert "PM2.5 in July 2024" in report(node).paragraphs
+    assert report(node).paragraphs[0].startswith("PM2.5 in July 2024")
 
 
 def test_a_month_that_is_not_over_is_provisional(node):
@@ -337,7 +334,7 @@ def test_a_month_that_is_not_over_is_provisional(node):
     node.run("table", "declare", "early", "--value", "pm25")
     page = report(node, "--month", f"{year}-06", table="early")
     assert "This month is not over, so all figures are provisional." in page.paragraphs
-    assert page.items[0] == "No site has a complete day, so the month cannot be rated."
+    assert page.tables[VERDICTS][0][3] == "No verdict|no complete day"
 
 
 def test_sites_that_are_far_apart_get_no_advice(node):
@@ -349,9 +346,42 @@ def test_sites_that_are_far_apart_get_no_advice(node):
     node.run(*"table declare wide --site site --latitude lat --longitude lon --value pm25 --duration 1h --checked".split())
     page = report(node, "--month", "2024-06", table="wide")
     assert "far apart" in page.markup and "Advice" not in page.markup
-    assert page.items[-1] == "The readings come from 2 agency monitors."
     page = report(node, "--month", "2024-06", "--site", "south", table="wide")
     assert "far apart" not in page.markup and page.tables["Categories of the US AQI"][0][0] == "Good"
+
+
+def test_the_default_month_has_a_complete_day_and_each_pollutant_has_a_row(node):
+    times = pd.date_range("2023-02-01", "2024-03-01 03:00", freq="h")
+    rows = pd.DataFrame({"time": times, "site": "old", "pm25": np.where(times.year == 2024, 20, 30), "no2": 8, "co": 0.1})
+    rows.loc[times == "2024-02-10", "no2"] = 300
+    visitor = rows[times.floor("D") == "2024-02-20"][:3].assign(site="new")
+    options = "--value pm25 --value no2=NO2:UG/M3 --value co=CO:MG/M3 --duration 1h --checked --jurisdiction who"
+    town.load(node, "three", pd.concat([rows, visitor]), options)
+    lines = node.run("report", "three", "-o", "report.html").splitlines()
+    page = Page(node.dir / "report.html")
+    assert page.paragraphs[0] == "PM2.5, NO2 and CO in February 2024 at 1 site"
+    assert [line for line in lines if ": " in line[:7] and line[0].isupper()] == [
+        "PM2.5: Above on 29 of 29 days",
+        "NO2: Above on 1 of 29 days",
+        "CO: Within limit on 29 days",
+    ]
+    assert page.tables[VERDICTS][0][4] == "↘ Lower|mean 10.0 µg/m³ below February 2023"
+
+
+@pytest.mark.parametrize("period", ["--month 2024-06", "--year 2024"])
+def test_a_map_shows_no_more_than_the_public_page(node, period):
+    table = period[2:].split()[0]
+    days = pd.DataFrame({"day": JUNE, "pm25": 9, "lon": 0.001, "status": "outdoor"})
+    # The first two are 1 km apart, in one cell of 5 km.
+    latitudes = {"a": 0.001, "b": 0.01, "c": 0.2, "moved": np.where(JUNE.day < 9, 0.3, 0.4), "home": 0.5}
+    rows = pd.concat(days.assign(site=site, lat=latitude) for site, latitude in latitudes.items())
+    town.load(node, table, rows, "--latitude lat --longitude lon --value pm25 --checked")
+    node.run("site", table, "home", "--status", "private")
+    assert len(report(node, *period.split(), table=table).circles) == 3
+    node.run("site", table, "--accept")
+    node.run("publish", table, "--grid", "5000")
+    assert len(report(node, *period.split(), table=table).circles) == 2
+    assert "home" not in report(node, *period.split(), "--all-sites", table=table).labels
 
 
 def test_missing_data_write_no_report():
@@ -406,23 +436,20 @@ def test_every_number_of_a_calibration_equals_pandas(node, readings, monitor):
             metrics = [f"⟨{value}⟩" for value in (slope, intercept, r2, error.mean(), rmse)]
             rows.append([means, period, kind, len(both), *metrics, f"⟨{nrmse}⟩%", verdict])
     assert_text(page.tables.pop("Site s1 (Library) against the reference, in µg/m³"), rows)
-    assert not page.tables
+    errors = [f"{row[8]} µg/m³" for row in rows[1:3]]
+    assert_text(list(page.tables.values()), [[["s1 (Library)", *errors, "May be applied; not stored; 1 warning"]]])
     ratios = np.sort((tested.reference + 5) / (fit(tested.raw) + 5))
     factor = max(1 / ratios[len(ratios) // 20 - 1], ratios[-(len(ratios) // 20)])
     mean = pairs.reference.mean()
-    before, after = rows[1][8], rows[2][8]
     paragraphs = [
-        f"In the test, the sensor's hours typically differed from the reference by {before} µg/m³ as measured, and by {after} µg/m³ "
-        "once corrected (RMSE).",
+        "A perfect sensor follows the 1:1 line.",
+        f"Both have a value in {len(pairs)} hours.",
+        "EPA's targets for days: slope 0.65 to 1.35, intercept within ±5.00, R² at least 0.7, RMSE at most 7.00 or NRMSE at most 30%.",
+        f"Warning: the fitted range is narrow: the reference was only between ⟨{fitted.reference.min()}⟩ and ⟨{fitted.reference.max()}⟩ "
+        "UG/M3, so the fit may be far off in polluted air.",
         f"Tested fit: {formula(fitted)} µg/m³",
         f"90% interval: ⟨{(mean + 5) / factor - 5}⟩ to ⟨{(mean + 5) * factor - 5}⟩ for a corrected hour of ⟨{mean}⟩; unknown above "
         "the fitted range.",
-        f"Warning: the fitted range is narrow: the reference was only between ⟨{fitted.reference.min()}⟩ and ⟨{fitted.reference.max()}⟩ "
-        "UG/M3, so the fit may be far off in polluted air.",
-        f"Each of the {len(pairs)} points is one hour. Their regression line has the slope {rows[0][4]}. A perfect sensor would follow "
-        "the 1:1 line.",
-        f"The hours from {start[:16].replace('T', ' ')} to {end[:16].replace('T', ' ')} UTC in which both have a value.",
-        "EPA's targets for days: slope 0.65 to 1.35, intercept within ±5.00, R² at least 0.7, RMSE at most 7.00 or NRMSE at most 30%.",
     ]
     assert_paragraphs(page, paragraphs, ["PM2.5"])
 
@@ -433,6 +460,6 @@ def test_every_number_of_a_calibration_equals_pandas(node, readings, monitor):
     assert_points(scatter["1:1"], ends, ends)
     seconds = [time.timestamp() for time in pairs.index]
     for name, expected in [("Reference", pairs.reference), ("Sensor, raw", pairs.raw), ("Sensor, corrected", fit(pairs.raw))]:
-        points = page.charts["The sensor and the reference over time"][name]
+        points = page.charts["Over time"][name]
         assert_points([point for point in points if point[1] is not None], seconds, expected)
         assert len(points) - len(pairs) == (np.diff(seconds) > 3600).sum() == 2

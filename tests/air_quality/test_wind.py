@@ -63,28 +63,26 @@ def test_bins_a_site_by_the_wind_of_its_neighbour(node, hours):
     np.testing.assert_allclose(layers(page, "Polar plot"), means, atol=1e-4)
 
     east, others = windy.pm25[sector == 3].mean(), windy.pm25[sector != 3].mean()
-    assert f"from the east (75° to 105°): {east:.1f} µg/m³ on average, against {others:.1f}" in page.markup
-    assert "nearly as high" not in page.markup
+    assert f"At park, wind from the east stands out: {east:.1f} µg/m³, against {others:.1f}" in page.markup
     assert "The wind was measured at airport. Only 19% of" in page.markup
-    assert f"averaged {hours.knots.mean() * KNOT:.1f} m/s" in page.markup
-    table = page.tables["PM2.5 at park by wind direction"]
-    assert table[6] == ["south (165° to 195°)", "0", "0.0%", "–"]
-    assert table[12][:2] == ["calm", str(len(hours) - len(windy))]
+    assert f"Mean speed {hours.knots.mean() * KNOT:.1f} m/s" in page.markup
+    assert f"{100 - 100 * len(windy) / len(hours):.1f}% calm" in page.markup
 
 
 @pytest.mark.parametrize(
     "options, text, has_rose",
     [
-        ("", "none of its sites has hourly wind speeds", False),
+        ("", "no site has hourly wind speeds", False),
         ("--wind park", "has no hourly wind speeds", False),
         ("--wind hideaway", "is not a public outdoor site", False),
         ("--wind hideaway --all-sites --anonymous", "measured at another site.", True),
     ],
 )
 def test_says_what_is_missing_and_names_no_private_site(node, options, text, has_rose):
-    page = report(node, *options.split())
-    assert text in page.markup and "hideaway" not in page.source
-    assert ("by wind direction" in page.markup) == has_rose
+    notes = node.call("report", "air", "--year", "2023", "-o", "year.html", *options.split()).stderr
+    page = Page(node.dir / "year.html")
+    assert text in (page.markup if has_rose else notes) and "hideaway" not in page.source
+    assert ("Pollution rose" in page.markup) == has_rose
 
 
 def test_tries_three_sites_for_a_direction(node, hours):
@@ -92,6 +90,6 @@ def test_tries_three_sites_for_a_direction(node, hours):
     rows.assign(wd=rows.wd.where(rows.site == "d")).to_csv(node.dir / "vanes.csv", index=False)
     node.run("import", "vanes.csv", "--preset", "none")
     node.run(*"table declare vanes --site site --value pm25 --value knots=WS --value wd --checked".split())
-    for sites, text in [("abcd", "fewer than 168 hours"), ("bcd", "at d comes from cannot be said: too few")]:
-        node.run("report", "vanes", "--year", "2023", "-o", "vanes.html", *(f"--site={site}" for site in sites))
-        assert text in Page(node.dir / "vanes.html").markup
+    for sites, text in [("abcd", "fewer than 168 hours"), ("bcd", "At d, too few")]:
+        notes = node.call("report", "vanes", "--year", "2023", "-o", "vanes.html", *(f"--site={site}" for site in sites)).stderr
+        assert text in notes + Page(node.dir / "vanes.html").markup

@@ -1,7 +1,7 @@
 // Tests that the pages of `overlay report` and `overlay calibrate -o` draw their charts from a file.
 // tests/air_quality/test_report.py checks their numbers.
 
-import { test as base, expect } from "@playwright/test";
+import { test as base, expect, type Page } from "@playwright/test";
 import { join } from "node:path";
 import { pathToFileURL } from "node:url";
 import { Cluster } from "./cluster";
@@ -15,8 +15,9 @@ const HOSTILE = "</script><img src=x>";
 const PAGES = [
   {
     command: ["report", "town", "--month", "2024-06", "--limit", `${HOSTILE}=15`],
-    labels: [`${HOSTILE}: 15`, "Hour (local standard time)", "PM2.5 (µg/m³)"],
+    labels: [`${HOSTILE}: 15`, "06:00", "Mon"],
   },
+  { command: ["report", "town", "--year", "2024"], labels: ["µg/m³"] },
   { command: ["calibrate", "town", "--site", "park"], labels: ["1:1", "Sensor, corrected"] },
 ];
 
@@ -26,6 +27,7 @@ async function writeTown(cluster: Cluster) {
     const reference = 2 + hour / 6 + ((hour * 7) % 11);
     const ms = START_MS + hour * HOUR_MS;
     lines.push(`town,sensor=park,lat=38.56,lon=-121.73 pm25=${1.6 * reference + (hour % 5)} ${ms}`);
+    lines.push(`town,sensor=mill,lat=38.6,lon=-121.7 pm25=${1.5 * reference} ${ms}`);
     lines.push(`agency,sensor=near,lat=38.561,lon=-121.73 pm25=${reference} ${ms}`);
   }
   await cluster.writeLines(lines);
@@ -33,6 +35,26 @@ async function writeTown(cluster: Cluster) {
   await cluster.overlay("table", "declare", "town", ...columns);
   await cluster.overlay("table", "declare", "agency", ...columns, "--checked");
   await cluster.overlay("site", "town", "park", "--name", HOSTILE);
+}
+
+/** Checks that a laptop's first screen has the first table and a picture, and few words besides that table. */
+async function expectAnswerAtAGlance(page: Page) {
+  await page.setViewportSize({ width: 1366, height: 800 });
+  await expect(page.locator("table").first()).toBeInViewport({ ratio: 1 });
+  await expect(page.locator("figure svg").first()).toBeInViewport({ ratio: 0.5 });
+  const countWords = () => {
+    const texts = document.createTreeWalker(document.querySelector("main")!, NodeFilter.SHOW_TEXT);
+    const range = document.createRange();
+    let count = 0;
+    while (texts.nextNode()) {
+      const text = texts.currentNode;
+      range.selectNode(text);
+      const isShown = text.parentElement!.checkVisibility() && range.getBoundingClientRect().top < innerHeight;
+      if (isShown && !document.querySelector("table")!.contains(text)) count += text.nodeValue!.split(" ").length;
+    }
+    return count;
+  };
+  await expect.poll(() => page.evaluate(countWords)).toBeLessThanOrEqual(120);
 }
 
 // The fixtures of the console allow requests to the node, which a report must not make.
@@ -50,10 +72,10 @@ test("a report and a calibration draw their charts without any request", async (
 
   for (const { command, labels } of PAGES) {
     await cluster.overlay(...command, "-o", file);
-    await page.setViewportSize({ width: 1280, height: 720 });
     await page.goto(url);
+    await expectAnswerAtAGlance(page);
     await expect(page.locator("main")).toContainText(HOSTILE);
-    const charts = page.locator("figure svg");
+    const charts = page.locator("[data-chart] svg");
     await expect(charts).toContainText(labels);
     await expect(charts).toHaveCount(labels.length);
     for (const chart of await charts.all()) {

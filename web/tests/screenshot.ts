@@ -108,12 +108,12 @@ test.describe("the network guide", () => {
       await save(page, "public");
 
       await cluster.overlay("report", "air", "-o", "report.html");
-      await page.setViewportSize({ width: 780, height: 900 });
+      await page.setViewportSize({ width: 1072, height: 900 });
       await page.goto("about:blank");
       await page.setContent(await readFile(join(cluster.directory, "report.html"), "utf8"));
       await settle(page);
-      const next = (await page.getByText("Categories of the US AQI").boundingBox())!;
-      await save(page, "report", { clip: { x: 0, y: 0, width: 780, height: next.y } });
+      const next = (await page.getByText("Sites and days").first().boundingBox())!;
+      await save(page, "report", { clip: { x: 0, y: 0, width: 1072, height: next.y } });
       await page.close();
     };
     await Cluster.runSingleNode(run, { processes: { A: { ...A, id: "A", neighbors: [], holds_data: true } } });

@@ -229,7 +229,7 @@ async function getReport(page: Page) {
   await inspect(page, "report");
   await page.getByLabel("Period").selectOption({ index: 1 });
   const yearly = (await download(page, "Download the report")).toString();
-  expect(yearly.includes("Did we break the limit?")).toBe(true);
+  expect(yearly.includes("Verdicts, from the worst")).toBe(true);
 }
 
 async function go(page: Page, name: string, tab?: string) {

@@ -20,7 +20,7 @@ interface Series {
 
 interface ChartData {
   title: string;
-  x_axis: "number" | "time" | "rose" | { categories: string[] } | { polar: Rings };
+  x_axis: "number" | "time" | "months" | "rose" | { categories: string[] } | { polar: Rings };
   x_label: string;
   y_label: string;
   series: Series[];
@@ -31,6 +31,10 @@ interface ChartData {
 const COLORS = ["blue", "orange", "text"];
 const LIMIT_DASHES = ["dashed", "solid", "dotted"] as const;
 const LEGEND_ROW_PX = 20;
+const MONTH_TICKS = { minInterval: 28 * 86_400_000, splitNumber: 4, axisLabel: { formatter: { month: "{MMM}" } } };
+const HEIGHT_PX_MAX = 400;
+/** The width of a chart that is folded away, until it is shown. */
+const WIDTH_PX = 500;
 
 /** Refers to a variable of the page instead of reading it, so that a chart follows the theme and prints in light. */
 function variable(name: string): string {
@@ -40,7 +44,8 @@ function variable(name: string): string {
 function seriesOptions({ name, mark, points }: Series, chart: ChartData): SeriesOption[] {
   // Series of one name, such as the ends of an interval, share a colour and an entry of the legend.
   const index = chart.series.findIndex((series) => series.name === name);
-  const data = chart.x_axis === "time" ? points.map(([seconds, y]): Point => [seconds * 1000, y]) : points;
+  const isTime = chart.x_axis === "time" || chart.x_axis === "months";
+  const data = isTime ? points.map(([seconds, y]): Point => [seconds * 1000, y]) : points;
   const common = { name, data, color: variable(COLORS[index % COLORS.length]!), emphasis: { disabled: true } };
   if (mark === "bars") return [{ ...common, type: "bar" }];
   if (mark === "points") return [{ ...common, type: "scatter", symbolSize: data.length > 100 ? 4 : 7, progressive: 0 }];
@@ -82,12 +87,17 @@ function legendEntry({ name, mark }: Series) {
   return mark === "bars" || mark === "points" ? { name } : { name, itemStyle: { opacity: 0 } };
 }
 
+/** Returns the labels to skip between two of the hours of a day, or the days of a month. */
+function labelGap(categories: string[]) {
+  return categories.length >= 24 ? 5 : "auto";
+}
+
 function chartOption(chart: ChartData): EChartsOption {
   const { x_axis } = chart;
   if (x_axis === "rose") return roseOption(chart.y_label, chart.series);
   if (typeof x_axis === "object" && "polar" in x_axis) return polarOption(chart.y_label, chart.series, x_axis.polar);
   const name = { name: chart.x_label, nameLocation: "middle", nameGap: 26 } as const;
-  const hasLegend = chart.series.length > 1;
+  const hasLegend = chart.series.length + chart.limits.length > 1;
   const limitEntries = chart.limits.map((limit) => ({ name: limitName(limit), itemStyle: { opacity: 0 } }));
   return {
     animation: false,
@@ -105,32 +115,31 @@ function chartOption(chart: ChartData): EChartsOption {
     tooltip: { trigger: x_axis === "number" ? "item" : "axis" },
     xAxis:
       typeof x_axis === "object"
-        ? { ...name, type: "category", data: x_axis.categories }
-        : x_axis === "time"
-          ? { ...name, type: "time" }
-          : { ...name, type: "value" },
-    yAxis: { type: "value", name: chart.y_label, nameLocation: "middle", nameGap: 34 },
+        ? { ...name, type: "category", data: x_axis.categories, axisLabel: { interval: labelGap(x_axis.categories) } }
+        : x_axis === "number"
+          ? { ...name, type: "value" }
+          : { ...name, type: "time", ...(x_axis === "months" && MONTH_TICKS) },
+    yAxis: { type: "value", name: chart.y_label, nameLocation: "middle", nameGap: 34, splitNumber: 4 },
     series: [...chart.series.flatMap((series) => seriesOptions(series, chart)), ...chart.limits.map(limitOptions)],
   };
 }
 
 function draw(frame: HTMLElement) {
   const data: ChartData = JSON.parse(frame.dataset.chart!);
-  const plotHeight = data.x_axis === "number" ? 340 : data.series.length > 1 ? 260 : 190;
   const option = chartOption(data);
-  const height = option.polar ? COMPASS_HEIGHT_PX : plotHeight + LEGEND_ROW_PX * data.limits.length;
   frame.role = "img";
   frame.ariaLabel = `${data.title}: ${data.y_label} by ${data.x_label}`;
-  const chart = init(frame, chartTheme(variable), { renderer: "svg", width: frame.clientWidth, height });
+  const chart = init(frame, chartTheme(variable), { renderer: "svg", width: WIDTH_PX, height: HEIGHT_PX_MAX });
   chart.setOption(option);
   const fit = () => {
-    const width = frame.clientWidth;
+    const width = frame.clientWidth || WIDTH_PX;
+    const height = option.polar ? COMPASS_HEIGHT_PX : Math.min(HEIGHT_PX_MAX, Math.round(0.8 * width));
     chart.resize({ width, height });
     // The style sheet scales the picture to the paper.
     frame.querySelector("svg")!.setAttribute("viewBox", `0 0 ${width} ${height}`);
   };
   fit();
-  addEventListener("resize", fit);
+  new ResizeObserver(fit).observe(frame);
 }
 
 document.querySelectorAll<HTMLElement>("[data-chart]").forEach(draw);

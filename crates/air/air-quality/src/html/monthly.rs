@@ -1,216 +1,157 @@
 //! The page of a month.
 
+use std::collections::BTreeSet;
+
 use maud::{Html, html};
 use overlay_air_rules::daily::{Statistic, hours_min};
 use overlay_air_rules::kind::Kind;
 use overlay_air_rules::limits::DailyLimit;
 use overlay_air_rules::units::unit_for;
-use overlay_core::air_index::Category;
-use overlay_core::plural::{agree, plural};
+use overlay_core::plural::plural;
 use overlay_output::html::chart::{Axis, Chart, Mark, Series};
-use overlay_output::html::page::{document, table};
+use overlay_output::html::page::table;
 
-use super::labels::{INTERNAL_NOTICE, STALE_NOTICE, minute, unit_label};
+use super::labels::{month_label, unit_label};
+use super::map::{self, Place};
 use super::monthly_quality::{self, amount, number};
-use crate::operations::report::{Day, Exceedance, Report, weekday};
+use super::outline::{Entry, Figure, Outline, Remark, Tone};
+use crate::operations::report::{COVERED_SHARE_MIN, Cells, Day, Exceedance, MonthReport, Report, weekday};
 
-/// The default heading.
-pub const TITLE: &str = "Air quality report";
+const WEEKDAYS: [&str; 7] = ["Mon", "Tue", "Wed", "Thu", "Fri", "Sat", "Sun"];
 
-const WEEKDAYS: [&str; 7] = ["Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday", "Sunday"];
-
-/// Returns the caveats of a report. `is_stale` says that it may lack the latest writes.
-pub fn notices(report: &Report, is_stale: bool) -> Vec<&'static str> {
+/// Puts a month into words and pictures.
+pub fn outline(report: &MonthReport) -> Outline {
+    let MonthReport { pollutants, cells, .. } = report;
+    let mut hints = Vec::new();
     let mut notices = Vec::new();
-    if report.is_internal {
-        notices.push(INTERNAL_NOTICE);
+    if pollutants.iter().any(|pollutant| pollutant.is_wide) {
+        notices.push("The sites are far apart, so their median describes no one place.".to_owned());
+        hints.push("to report on one place, add --site SITE, or --near LAT,LON --within DISTANCE".to_owned());
     }
-    if report.is_wide {
-        notices.push(
-            "The sites are far apart, so their median says little about any one place. No health advice is given.",
-        );
+    if pollutants.iter().any(|pollutant| !pollutant.is_over) {
+        notices.push("This month is not over, so all figures are provisional.".to_owned());
     }
-    if !report.is_over {
-        notices.push("This month is not over, so all figures are provisional.");
+    if pollutants.iter().any(Report::has_unlisted_rules) {
+        notices.push("Flags or calibrations were applied that this report cannot list.".to_owned());
     }
-    if is_stale {
-        notices.push(STALE_NOTICE);
+    Outline {
+        hints,
+        notices,
+        is_stale: false,
+        is_internal: report.is_internal,
+        period: month_label(report.month),
+        site_count: BTreeSet::from_iter(pollutants.iter().flat_map(Report::contributors).map(|site| &site.id)).len(),
+        entries: pollutants.iter().enumerate().map(|(index, pollutant)| entry(pollutant, cells, index == 0)).collect(),
+        method: method(&pollutants[0]),
+        created_utc: report.created_utc.clone(),
     }
-    if report.has_unlisted_rules() {
-        notices.push("Flags or calibrations were applied, but the token that wrote this report cannot list them.");
-    }
-    notices
 }
 
-/// Returns the page. `notices` are shown above everything else. [`document`] describes `console`.
-pub fn render(report: &Report, title: &str, notices: &[&str], console: &[(&str, &[u8])]) -> String {
-    let (year, _, _) = report.month.first().ymd();
-    let subtitle = format!("{} in {} {year}", report.parameter, report.month.name());
-    let content = html! {
-        @for notice in notices {
-            p class="notice" { (notice) }
+fn entry(report: &Report, cells: &Cells, is_worst: bool) -> Entry {
+    let (tone, mut verdict) = verdict(report);
+    let doubtful = report.sites.iter().filter(|site| !site.doubtful_days.is_empty()).count();
+    if doubtful > 0 {
+        let separator = if verdict.1.is_empty() { "" } else { "; " };
+        verdict.1 += &format!("{separator}without doubtful days of {}", plural(doubtful, "sensor"));
+    }
+    let section = html! {
+        div class="pair" {
+            (site_map(report, cells))
+            (daily_chart(report))
         }
-        h2 { "Summary" }
-        p { (introduction(report)) }
-        ul id="summary" {
-            @for sentence in summary(report) {
-                li { (sentence) }
-            }
+        details open[is_worst] {
+            summary { "Sites and days" }
+            (ranking(report))
+            (calendar(report))
+            (advice(report))
+            (limits(report))
+            (patterns(report))
         }
-        h2 { "Calendar" }
-        (calendar(report))
-        (advice(report))
-        h2 { "Days above the limits" }
-        (limits(report))
-        (daily_chart(report))
-        h2 { "Ranking of the sites" }
-        (ranking(report))
-        h2 { "Daily and weekly patterns" }
-        (patterns(report))
-        (monthly_quality::sections(report))
-        h2 { "Method" }
-        (method(report))
+        details {
+            summary { "Quality of the data" }
+            (monthly_quality::sections(report))
+        }
     };
-    document(title, &subtitle, &content, console)
+    Entry { parameter: report.parameter.clone(), figure: figure(report), tone, verdict, trend: trend(report), section }
 }
 
-/// Explains the parameter and the values that the summary quotes.
-fn introduction(report: &Report) -> String {
-    let parameter = match report.parameter.as_str() {
-        "PM2.5" => "PM2.5 is fine particles, such as those of smoke and exhaust. ",
-        "PM10" => "PM10 is particles that can be inhaled, such as dust and smoke. ",
-        _ => "",
+/// Returns the area's highest day.
+fn figure(report: &Report) -> Figure {
+    let lead = report.lead().filter(|row| row.highest.is_some());
+    let highest = report.days.iter().filter_map(|day| day.value).reduce(f64::max);
+    let Some(value) = lead.map_or(highest, |row| row.highest) else { return Figure::default() };
+    let statistic = lead.and_then(|row| row.limit.statistic).unwrap_or(report.statistic);
+    let place = match Vec::from_iter(report.contributors()).as_slice() {
+        [only] => format!(" at {}", only.label),
+        sites => format!(", median of {} sites", sites.len()),
     };
-    format!(
-        "{parameter}A site's daily value is the day's {}. The area's is the median of the sites: half are at or above \
-         it, and half at or below.",
-        statistic_label(report.statistic)
-    )
+    Figure {
+        value: amount(report, value),
+        basis: format!("{}{place}", highest_label(statistic).to_lowercase()),
+        limit: lead.map(|row| (row.limit.value.to_string(), row.limit.name.clone())),
+        ratio: lead.filter(|row| row.limit.value > 0.0).map(|row| value / row.limit.value),
+        completeness: 100.0 * lead.map_or(report.rated_days(), |row| row.compared_days) as f64
+            / report.days.len() as f64,
+    }
 }
 
-/// Describes a value with its date, and with its category unless the index rates another statistic.
-fn peak(report: &Report, day: &Day, value: Option<f64>, category: Option<&Category>) -> String {
-    let (_, _, day_of_month) = day.date.ymd();
-    let unit = unit_label(&report.unit);
-    let text = format!("{day_of_month} {}, at {} {unit}", report.month.name(), number(report, value));
-    match category {
-        Some(category) if report.rules.rated_statistic() == report.statistic => {
-            format!("{text}, rated “{}”", category.name)
+/// Judges the days. A day above a limit is no breach, because most limits allow some in a year.
+fn verdict(report: &Report) -> (Tone, Remark) {
+    let lead = report.lead();
+    let days = |count: usize| plural(count, "day");
+    if let Some(row) = lead {
+        let at_sites = format!("on {}", days(row.any_site_days));
+        if row.area_days > 0 {
+            let beyond =
+                if row.any_site_days > row.area_days { format!("at some site {at_sites}") } else { String::new() };
+            return (Tone::Above, Remark(format!("Above on {} of {}", row.area_days, days(row.compared_days)), beyond));
         }
-        _ => text,
-    }
-}
-
-fn summary(report: &Report) -> Vec<String> {
-    let mut sentences = Vec::new();
-    let averaged = mean_label(report).to_lowercase();
-    let rated_days = plural(report.rated_days(), "day");
-    if let Some(mean) = report.mean
-        && let Some((area_index, _)) = extreme(report.days.iter().map(|day| day.value), 1.0)
-        && let Some((site_index, _)) = extreme(report.days.iter().map(|day| day.highest), 1.0)
-    {
-        let area = &report.days[area_index];
-        sentences.push(format!(
-            "The {averaged} of all sites was {} over {rated_days}. The area's daily value was highest on {}.",
-            amount(report, mean),
-            peak(report, area, area.value, area.category)
-        ));
-        if report.sites.len() > 1 {
-            let worst = &report.days[site_index];
-            sentences.push(format!(
-                "The highest daily value of a single site was on {}.",
-                peak(report, worst, worst.highest, worst.highest_category)
-            ));
+        if row.any_site_days > 0 {
+            return (Tone::Doubtful, Remark::new("Above at some sites", &at_sites));
         }
-        sentences.extend(report.limits.iter().map(|row| describe_exceedance(report, row)));
-    } else {
-        sentences.push("No site has a complete day, so the month cannot be rated.".to_owned());
-    }
-    sentences.extend(unknown_unit(report));
-    let ranked: Vec<_> = report.sites.iter().filter(|site| site.is_ranked).collect();
-    if let [first, .., last] = ranked.as_slice()
-        && let Some((high, low)) = first.mean.zip(last.mean)
-    {
-        sentences.push(format!(
-            "Among the ranked sites, the {averaged} was highest at {} ({}), and lowest at {} ({}).",
-            first.label,
-            amount(report, high),
-            last.label,
-            amount(report, low)
-        ));
-    }
-    if ranked.first().is_some_and(|first| report.sites.iter().any(|site| site.mean > first.mean)) {
-        sentences.push(format!("A site with too few days to be ranked had a higher {averaged} than any ranked site."));
-    }
-    sentences.extend(describe_doubts(report));
-    let complete: usize = report.sites.iter().map(|site| site.complete_days).sum();
-    let omitted: usize = report.omitted_sites.values().sum();
-    let others = if omitted > 0 { format!(", and leaves out {omitted}") } else { String::new() };
-    let site_days: usize = report.sites.iter().map(|site| report.days.len().saturating_sub(site.days_before)).sum();
-    let share =
-        if complete == 0 { "none is".to_owned() } else { format!("{complete} {}", agree(complete, "is", "are")) };
-    sentences.push(format!(
-        "The report covers {}{others}. Of {} from each site's first reading in the month, {share} complete.",
-        plural(report.sites.len(), "site"),
-        plural(site_days, "site-day")
-    ));
-    sentences.extend(describe_instruments(report));
-    sentences
-}
-
-fn describe_exceedance(report: &Report, row: &Exceedance) -> String {
-    let limit = limit_label(report, &row.limit);
-    let site_days = plural(row.any_site_days, "day");
-    if row.compared_days == 0 {
-        return format!("No day could be compared with {limit}, because the readings lack that statistic.");
-    }
-    if row.any_site_days == 0 {
-        return format!("No site had a complete day above {limit}.");
-    }
-    if row.area_days == 0 {
-        return format!("The area was never above {limit}, but at least one site was on {site_days}.");
-    }
-    let area = format!("The area was above {limit} on {} of {}.", row.area_days, plural(row.compared_days, "day"));
-    if report.sites.len() == 1 {
-        return area;
-    }
-    format!("{area} At least one site was above it on {site_days}.")
-}
-
-/// Counts the days of probably faulty sensors, if there are any.
-fn describe_doubts(report: &Report) -> Option<String> {
-    let sensors = report.sites.iter().filter(|site| !site.doubtful_days.is_empty()).count();
-    if sensors == 0 {
-        return None;
-    }
-    let days: usize = report.sites.iter().map(|site| site.doubtful_days.len()).sum();
-    Some(format!(
-        "These figures leave out {} of {} that may have been faulty, or in very local air. See “Excluded data”.",
-        plural(days, "daily value"),
-        plural(sensors, "sensor")
-    ))
-}
-
-/// Counts the monitors and the calibrated sensors, if there are any.
-fn describe_instruments(report: &Report) -> Option<String> {
-    let monitors = report.sites.iter().filter(|site| site.is_agency).count();
-    let corrected = report.sites.iter().filter(|site| !site.is_agency && site.calibrated_hours > 0).count();
-    if monitors + corrected == 0 {
-        return None;
-    }
-    let mut kinds = Vec::new();
-    for (count, noun, quality) in [
-        (monitors, "agency monitor", ""),
-        (corrected, "sensor", " with a calibration or correction"),
-        (report.sites.len() - monitors - corrected, "other site", ""),
-    ] {
-        if count > 0 {
-            kinds.push(format!("{}{quality}", plural(count, noun)));
+        if row.incomplete_site_days > 0 {
+            return (Tone::Doubtful, Remark::new("Possibly above", "on incomplete days"));
         }
     }
-    let last = kinds.pop()?;
-    let list = if kinds.is_empty() { last } else { format!("{} and {last}", kinds.join(", ")) };
-    Some(format!("The readings come from {list}."))
+    let reason = match lead {
+        _ if report.rated_days() == 0 => "no complete day",
+        None if unit_for(&report.parameter, &report.unit).is_none() => "unknown unit",
+        None => return (Tone::Unknown, Remark::new("No daily limit", "")),
+        Some(row) if row.compared_days == 0 => "the readings lack the limit's statistic",
+        Some(row) => {
+            let stricter = report.limits.iter().find(|other| other.area_days > 0);
+            let other = stricter.map(|other| format!("above the {} on {}", other.limit.name, days(other.area_days)));
+            let is_covered = row.compared_days as f64 >= COVERED_SHARE_MIN * report.days.len() as f64;
+            let tone = if is_covered { Tone::Within } else { Tone::Unknown };
+            return (tone, Remark(format!("Within limit on {}", days(row.compared_days)), other.unwrap_or_default()));
+        }
+    };
+    (Tone::Unknown, Remark::new("No verdict", reason))
+}
+
+fn trend(report: &Report) -> Remark {
+    let Some((month, rise)) = report.change else { return Remark::new("Unknown", "needs two full months") };
+    let change = amount(report, rise.abs());
+    let earlier = month_label(month);
+    if change == amount(report, 0.0) {
+        return Remark("No change".to_owned(), format!("mean as in {earlier}"));
+    }
+    let (text, side) = if rise > 0.0 { ("↗ Higher", "above") } else { ("↘ Lower", "below") };
+    Remark(text.to_owned(), format!("mean {change} {side} {earlier}"))
+}
+
+fn site_map(report: &Report, cells: &Cells) -> Html {
+    let mut places = Vec::new();
+    for site in report.contributors() {
+        let figure = site.excess.map(|excess| (excess, excess_label(report, excess)));
+        places.push(Place { id: &site.id, label: &site.label, figure });
+    }
+    map::figure("Sites against the median", "Compared on the same days.", &places, cells)
+}
+
+fn excess_label(report: &Report, excess: f64) -> String {
+    // Adding zero removes the sign of -0.
+    if report.is_relative() { format!("{:+}%", excess.round() + 0.0) } else { format!("{excess:+.1}") }
 }
 
 fn calendar(report: &Report) -> Html {
@@ -229,7 +170,7 @@ fn calendar(report: &Report) -> Html {
             thead {
                 tr {
                     @for name in WEEKDAYS {
-                        th scope="col" { (abbreviation(name)) }
+                        th scope="col" { (name) }
                     }
                 }
             }
@@ -263,7 +204,9 @@ fn calendar_day(report: &Report, day: &Day) -> Html {
                     small { "Worst site: " (worst.name) }
                 }
             }
-            small { (plural(day.complete_sites, "site")) }
+            @if day.complete_sites > 0 {
+                small { (plural(day.complete_sites, "site")) }
+            }
             @if day.incomplete_sites > 0 {
                 small { (day.incomplete_sites) " incomplete" }
             }
@@ -299,23 +242,7 @@ fn advice(report: &Report) -> Html {
     table(&format!("Categories of the {}", scale.label), &headings, &rows)
 }
 
-/// Returns a sentence that says what an unknown unit keeps out of the report.
-fn unknown_unit(report: &Report) -> Option<String> {
-    let Report { parameter, unit, .. } = report;
-    if unit_for(parameter, unit).is_some() {
-        return None;
-    }
-    let subject = if unit.is_empty() { "The unit".to_owned() } else { format!("The unit “{unit}”") };
-    Some(format!(
-        "{subject} of {parameter} is unknown, so no day was rated by an index or compared with the usual limits."
-    ))
-}
-
 fn limits(report: &Report) -> Html {
-    if report.limits.is_empty() {
-        let reason = unknown_unit(report);
-        return html! { p { (reason.as_deref().unwrap_or("No limit applies to single days of this parameter.")) } };
-    }
     let mut rows = Vec::new();
     for row in &report.limits {
         let mut cells = vec![limit_label(report, &row.limit)];
@@ -335,108 +262,89 @@ fn limits(report: &Report) -> Html {
                     (unit_label(&report.unit)) ". "
                 }
             }
-            "Most limits allow some days or hours above them in a year, so such a day is not by itself a breach."
         }
     }
 }
 
 fn daily_chart(report: &Report) -> Html {
-    if report.rated_days() == 0 {
-        return Html::default();
+    let worst = report.days.iter().reduce(|worst, day| if day.highest > worst.highest { day } else { worst });
+    let Some((worst, mean)) = worst.zip(report.mean) else { return Html::default() };
+    let mut series = vec![Series::by_category("Median", Mark::Bars, report.days.iter().map(|day| day.value))];
+    if report.contributors().count() > 1 {
+        series.push(Series::by_category("Highest site", Mark::Points, report.days.iter().map(|day| day.highest)));
     }
     let drawn = report.limits.iter().filter(|row| row.limit.statistic.is_none_or(|it| it == report.statistic));
     let chart = Chart {
-        title: "Daily values".to_owned(),
+        title: format!("Daily {} of {}", statistic_label(report.statistic), report.parameter),
         x_axis: Axis::Categories((1..=report.days.len()).map(|day| day.to_string()).collect()),
-        x_label: format!("Day of {}", report.month.name()),
-        y_label: y_label(report),
-        series: vec![
-            Series::by_category("Area (median)", Mark::Bars, report.days.iter().map(|day| day.value)),
-            Series::by_category("Highest site", Mark::Points, report.days.iter().map(|day| day.highest)),
-        ],
+        x_label: report.month.name().to_owned(),
+        y_label: unit_label(&report.unit).to_owned(),
+        series,
         limits: drawn.map(|row| (row.limit.name.clone(), row.limit.value)).collect(),
     };
-    chart.figure("The bars are the values of the calendar, and the dots those of each day's highest site.")
+    let mut description = format!(
+        "{} of {}: {}. Highest at any site: {}",
+        mean_label(report),
+        plural(report.rated_days(), "day"),
+        number(report, Some(mean)),
+        number(report, worst.highest)
+    );
+    if let Some(category) = worst.highest_category
+        && report.rules.rated_statistic() == report.statistic
+    {
+        description += &format!(", “{}”", category.name);
+    }
+    chart.figure(&(description + "."))
 }
 
 fn ranking(report: &Report) -> Html {
-    let above: Vec<String> = report
-        .limits
-        .iter()
-        .map(|row| format!(">Days above {}{}", row.limit.value, basis(report, &row.limit)))
-        .collect();
-    let mean = format!(">{}", mean_label(report));
-    let highest = match report.statistic {
-        Statistic::Mean | Statistic::Sum => ">Highest day",
-        Statistic::Max1Hour => ">Highest hour",
-        Statistic::Max8Hour => ">Highest 8 hours",
-    };
-    let mut headings = vec![">Rank", "Site", mean.as_str(), highest];
-    headings.extend(above.iter().map(String::as_str));
-    headings.push(">Complete days");
-    let mut ranked = Vec::new();
-    let mut unranked = Vec::new();
-    for (index, site) in report.sites.iter().enumerate() {
-        let mut cells = vec![site.label.clone()];
-        if site.is_ranked {
-            cells = vec![(index + 1).to_string(), site.label.clone(), number(report, site.mean)];
-        }
-        cells.push(number(report, site.highest));
+    let mut headings = vec!["Site".to_owned(), ">Against the median, same days".to_owned()];
+    headings.extend([&mean_label(report), highest_label(report.statistic)].map(|name| format!(">{name}")));
+    for Exceedance { limit, .. } in &report.limits {
+        headings.push(format!(">Days above {}{}", limit.value, basis(report, limit)));
+    }
+    headings.push(">Complete days".to_owned());
+    let mut rows = Vec::new();
+    for site in &report.sites {
+        let excess = site.excess.map_or("not comparable".to_owned(), |excess| excess_label(report, excess));
+        let mut cells = vec![site.label.clone(), excess, number(report, site.mean), number(report, site.highest)];
         for days in &site.days_above {
             cells.push(days.map_or("–".to_owned(), |days| days.to_string()));
         }
         cells.push(site.complete_days.to_string());
-        let rows = if site.is_ranked { &mut ranked } else { &mut unranked };
         rows.push(cells);
     }
-    let unranked_headings = [&["Site"][..], &headings[3..]].concat();
-    let unit = unit_label(&report.unit);
-    html! {
-        (table(&format!("Sites by the mean of their complete days, in {unit}"), &headings, &ranked))
-        (table(&format!("Sites with too few complete days to compare, in {unit}"), &unranked_headings, &unranked))
-        p class="note" {
-            "A site has a rank and a mean if it is complete on at least 75% of the days that have a value. A site "
-            "with fewer may have missed the worst days."
-        }
-    }
+    let caption = format!("{} by site, in {}", report.parameter, unit_label(&report.unit));
+    table(&caption, &Vec::from_iter(headings.iter().map(String::as_str)), &rows)
 }
 
 fn patterns(report: &Report) -> Html {
-    let hours: Vec<String> = (0..24).map(|hour| format!("{hour:02}:00")).collect();
-    let weekdays = WEEKDAYS.map(str::to_owned);
+    let hours = (0..24).map(|hour| format!("{hour:02}:00")).collect();
+    let weekdays = WEEKDAYS.map(str::to_owned).into();
+    let by_hour = if report.rules.kind == Kind::Level { "Mean of the decibels" } else { "Mean" };
     html! {
-        (pattern(report, "Mean of all sites by hour", "Hour (local standard time)", &hours, &report.by_hour))
-        @if report.sites.iter().any(|site| !site.doubtful_days.is_empty()) {
-            p class="note" { "Sensors with a doubtful day are left out of the pattern by hour." }
+        div class="pair" {
+            (pattern(report, format!("{by_hour} by hour"), hours, &report.by_hour))
+            (pattern(report, format!("{} by weekday", mean_label(report)), weekdays, &report.by_weekday))
         }
-        @if report.rules.kind == Kind::Level {
-            p class="note" { "The pattern by hour averages decibels. All other means are equivalent levels." }
-        }
-        (pattern(report, &format!("{} of the area by weekday", mean_label(report)), "Day of the week", &weekdays, &report.by_weekday))
-        p class="note" { "A month has each weekday only four or five times, so one episode can shape these patterns." }
     }
 }
 
-fn pattern(report: &Report, title: &str, x_label: &str, labels: &[String], values: &[Option<f64>]) -> Html {
-    let Some((high_index, high)) = extreme(values.iter().copied(), 1.0) else {
-        return html! { p { (title) ": there are no values." } };
+fn pattern(report: &Report, title: String, labels: Vec<String>, values: &[Option<f64>]) -> Html {
+    let present = values.iter().zip(&labels).filter_map(|(value, label)| Some(((*value)?, label)));
+    let Some((highest, label)) = present.reduce(|best, next| if next.0 > best.0 { next } else { best }) else {
+        return Html::default();
     };
-    let (low_index, low) = extreme(values.iter().copied(), -1.0).unwrap_or((high_index, high));
+    let description = format!("Highest: {label}, with {}.", amount(report, highest));
     let chart = Chart {
-        title: title.to_owned(),
-        x_axis: Axis::Categories(labels.to_vec()),
-        x_label: x_label.to_owned(),
-        y_label: y_label(report),
+        title,
+        x_axis: Axis::Categories(labels),
+        x_label: String::new(),
+        y_label: unit_label(&report.unit).to_owned(),
         series: vec![Series::by_category("Mean", Mark::Bars, values.iter().copied())],
         limits: Vec::new(),
     };
-    chart.figure(&format!(
-        "Highest: {}, with {}. Lowest: {}, with {}.",
-        labels[high_index],
-        amount(report, high),
-        labels[low_index],
-        amount(report, low)
-    ))
+    chart.figure(&description)
 }
 
 fn method(report: &Report) -> Html {
@@ -447,27 +355,27 @@ fn method(report: &Report) -> Html {
     };
     html! {
         p {
-            "Readings are averaged by hour, checked and calibrated. Daily values follow the rules of this jurisdiction: "
-            (jurisdiction.label()) ". A complete day normally has " ((hours_min(jurisdiction) * 100).div_ceil(24)) "% of its sampled "
-            "hours, and only complete days are rated and averaged. A site-day is one day at one site. Days and hours "
-            "are in the standard time of each site (" (zones) "), without daylight saving time."
+            "Rules: " (jurisdiction.label()) ". Readings are averaged by hour, checked and calibrated. Only complete days "
+            "count, which normally have " ((hours_min(jurisdiction) * 100).div_ceil(24)) "% of their hours. The area's day is "
+            "the median of its sites. Times are standard time (" (zones) ")."
         }
-        p class="note" { "Written by Overlay " (env!("CARGO_PKG_VERSION")) " on " (minute(&report.created_utc)) " UTC." }
+        p {
+            "Most limits allow some days above them in a year, so such a day is not by itself a breach. A trend compares "
+            "the sites that measured in both months, and may be due to the weather. One episode can shape the patterns."
+        }
     }
-}
-
-/// Returns the index and the value of the first maximum, or of the first minimum if `sign` is negative.
-fn extreme(values: impl Iterator<Item = Option<f64>>, sign: f64) -> Option<(usize, f64)> {
-    let present = values.enumerate().filter_map(|(index, value)| Some((index, value?)));
-    present.reduce(|best, next| if sign * next.1 > sign * best.1 { next } else { best })
-}
-
-fn abbreviation(weekday: &str) -> &str {
-    &weekday[..3]
 }
 
 fn statistic_label(statistic: Statistic) -> String {
     statistic.name().replace("max", "highest")
+}
+
+fn highest_label(statistic: Statistic) -> &'static str {
+    match statistic {
+        Statistic::Mean | Statistic::Sum => "Highest day",
+        Statistic::Max1Hour => "Highest hour",
+        Statistic::Max8Hour => "Highest 8 hours",
+    }
 }
 
 /// Names what the means of the report are.
@@ -488,8 +396,4 @@ fn basis(report: &Report, limit: &DailyLimit) -> String {
         Some(statistic) if statistic != report.statistic => format!(" as the day's {}", statistic_label(statistic)),
         _ => String::new(),
     }
-}
-
-fn y_label(report: &Report) -> String {
-    format!("{} ({})", report.parameter, unit_label(&report.unit))
 }

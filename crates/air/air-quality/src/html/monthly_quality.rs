@@ -1,4 +1,4 @@
-//! The sections of a month's page that describe its data: completeness, exclusions, calibrations and errors.
+//! The sections of a month's page that describe its data: exclusions, calibrations and errors.
 
 use maud::{Html, html};
 use overlay_output::html::page::table;
@@ -24,41 +24,11 @@ const STATUSES: [(&str, &str); 11] = [
 /// Returns the sections with their headings.
 pub fn sections(report: &Report) -> Html {
     html! {
-        h2 { "Completeness" }
-        (completeness(report))
-        h2 { "Excluded data" }
+        h3 { "Excluded data" }
         (exclusions(report))
-        h2 { "Calibrations" }
+        h3 { "Calibrations" }
         (calibrations(report))
         (errors(report))
-    }
-}
-
-fn completeness(report: &Report) -> Html {
-    let mut sites: Vec<_> = report.sites.iter().collect();
-    sites.sort_by_key(|site| site.complete_days);
-    let mut rows = Vec::new();
-    for site in sites {
-        let missing_days =
-            report.days.len().saturating_sub(site.days_before + site.complete_days + site.incomplete_days);
-        let mut cells = vec![site.label.clone(), format!("{} {}", site.days_before + 1, report.month.name())];
-        cells.extend([site.complete_days, site.incomplete_days, missing_days].map(|days| days.to_string()));
-        cells.extend([site.usable_hours, site.excluded_hours, site.calibrated_hours].map(|hours| hours.to_string()));
-        rows.push(cells);
-    }
-    let headings = [
-        "Site",
-        "First reading",
-        ">Complete days",
-        ">Incomplete days",
-        ">Days without a value",
-        ">Hours used",
-        ">Hours excluded",
-        ">Hours calibrated",
-    ];
-    html! {
-        (table("Days and hours of each site, from the least complete", &headings, &rows))
-        p class="note" { "Days count from a site's first reading in the month. A site without any is not listed." }
     }
 }
 
@@ -76,8 +46,8 @@ fn exclusions(report: &Report) -> Html {
     html! {
         (table("Hours by the result of the checks", &["Result", ">Hours", "Meaning"], &statuses))
         (doubts(report))
-        (rules("Readings that the operator flagged", &report.flags))
-        (rules("Readings that the operator confirmed, and that are used", &report.confirmations))
+        (rules(report, "Readings that the operator flagged", &report.flags))
+        (rules(report, "Readings that the operator confirmed, and that are used", &report.confirmations))
         (table("Sites that are left out of every figure", &["Reason", ">Sites"], &omitted))
         @if report.omitted_days > 0 {
             p { "Daily values that are left out because they have another unit or statistic: " (report.omitted_days) "." }
@@ -100,12 +70,17 @@ fn doubts(report: &Report) -> Html {
     table("Days of doubtful sensors", &["Site", "Doubt", "First day", "Last day", ">Highest day"], &rows)
 }
 
-fn rules(caption: &str, listed: &[[String; 5]]) -> Html {
+fn rules(report: &Report, caption: &str, listed: &[[String; 5]]) -> Html {
     let mut rows = Vec::new();
     for [site, channel, from, to, reason] in listed {
-        rows.push(vec![site.clone(), channel.clone(), minute(from), minute(to), reason.clone()]);
+        rows.push(vec![label(report, site), channel.clone(), minute(from), minute(to), reason.clone()]);
     }
     table(caption, &["Site", "Channel", "From (UTC)", "Until (UTC)", "Reason"], &rows)
+}
+
+/// Returns the label of the site that a rule names. A rule without a site applies to all.
+fn label(report: &Report, site_id: &str) -> String {
+    report.sites.iter().find(|site| site.id == site_id).map_or("All sites".to_owned(), |site| site.label.clone())
 }
 
 fn calibrations(report: &Report) -> Html {
@@ -122,7 +97,7 @@ fn calibrations(report: &Report) -> Html {
     }
     let mut stored = Vec::new();
     for [site, from, to, model, reference] in &report.calibrations {
-        stored.push(vec![site.clone(), minute(from), minute(to), model.clone(), reference.clone()]);
+        stored.push(vec![label(report, site), minute(from), minute(to), model.clone(), reference.clone()]);
     }
     html! {
         @if applied.is_empty() {

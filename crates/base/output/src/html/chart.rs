@@ -24,6 +24,8 @@ pub enum Axis {
     Number,
     /// Seconds since 1970.
     Time,
+    /// The same, for values of whole months.
+    Months,
     /// An index into equal sectors, clockwise from north. The series are percentages, which are stacked outwards.
     Rose,
     /// The same sectors. Each series is a ring of one `step` of wind speed, and Y is shown as a colour.
@@ -68,7 +70,7 @@ impl Series {
 }
 
 impl Chart {
-    /// Returns a figure in which `description` stands for the chart if scripts do not run.
+    /// Returns a figure whose `description` stands for the chart if scripts do not run.
     pub fn figure(&self, description: &str) -> Html {
         // In an attribute the data are escaped like any text, so they cannot end an element.
         let json = serde_json::to_string(self).expect("a chart has no map, so it is valid JSON");

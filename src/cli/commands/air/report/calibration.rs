@@ -3,6 +3,7 @@
 use maud::{Html, html};
 use overlay_air_quality::html::labels::{minute, unit_label};
 use overlay_air_quality::operations::calibration::{Interval, Metrics, Pair, Period, Report, SiteReport, Values};
+use overlay_core::plural::plural;
 use overlay_output::Column;
 use overlay_output::html::chart::{Axis, Chart, Mark, Series};
 use overlay_output::html::page::{document, table};
@@ -14,7 +15,10 @@ use crate::cli::commands::air::calibrate::{
 
 /// Returns the page.
 pub fn render(report: &Report) -> String {
+    let headings = ["Site", ">As measured", ">Corrected", "Calibration"];
+    let verdicts = Vec::from_iter(report.sites.iter().map(verdict));
     let content = html! {
+        (table("Typical error of an hour in the test (RMSE)", &headings, &verdicts))
         @for site in &report.sites {
             (site_section(site, &report.parameter))
         }
@@ -39,43 +43,46 @@ pub fn render(report: &Report) -> String {
     document("Calibration report", &subtitle, &content, overlay_console::FILES)
 }
 
+/// Returns the row of a site in the first table.
+fn verdict(site: &SiteReport) -> Vec<String> {
+    let [before, after] =
+        [Values::Raw, Values::Corrected].map(|values| match hourly_metrics(site, Period::Test, values) {
+            Some(metrics) => format!("{:.3} {}", metrics.rmse, unit_label(&site.unit)),
+            None => "–".to_owned(),
+        });
+    let mut outcome = match (&site.applied_from_utc, &site.refusal) {
+        (Some(from), _) => format!("Applies from {} UTC", minute(from)),
+        (None, Some(reason)) => format!("Cannot be applied: {reason}"),
+        (None, None) => "May be applied; not stored".to_owned(),
+    };
+    if !site.warnings.is_empty() {
+        outcome += &format!("; {}", plural(site.warnings.len(), "warning"));
+    }
+    vec![site_label(&site.site_id, site.site_name.as_deref()), before, after, outcome]
+}
+
 fn site_section(site: &SiteReport, parameter: &str) -> Html {
     let name = site_label(&site.site_id, site.site_name.as_deref());
     let unit = unit_label(&site.unit);
-    let outcome = match (&site.applied_from_utc, &site.refusal) {
-        (Some(from), _) => format!("The calibration applies from {} UTC.", minute(from)),
-        (None, Some(reason)) => format!("The calibration cannot be applied: {reason}."),
-        (None, None) => "The calibration may be applied, but this comparison has not stored it.".to_owned(),
-    };
     html! {
         h2 { "Site " (name) }
-        @if let Some(before) = hourly_metrics(site, Period::Test, Values::Raw) {
-            @if let Some(after) = hourly_metrics(site, Period::Test, Values::Corrected) {
-                p {
-                    (format!(
-                        "In the test, the sensor's hours typically differed from the reference by {:.3} {unit} \
-                         as measured, and by {:.3} {unit} once corrected (RMSE).",
-                        before.rmse, after.rmse
-                    ))
-                }
-            }
+        div class="pair" {
+            (scatter_plot(site, unit))
+            (time_series(site, &format!("{parameter} ({unit})")))
         }
-        p { (outcome) }
-        p class="equation" { "Tested fit: " (formula(&site.tested_fit)) " " (unit) }
-        p { (describe_interval(site)) "." }
+        (tabulate(&format!("Site {name} against the reference, in {unit}"), &site.evaluations, &EVALUATION_COLUMNS))
+        @if let Some(targets) = &site.targets {
+            p class="note" { (describe_targets(targets)) "." }
+        }
         @for warning in &site.warnings {
             p class="notice" { "Warning: " (warning) "." }
         }
+        p class="equation" { "Tested fit: " (formula(&site.tested_fit)) " " (unit) }
+        p { (describe_interval(site)) "." }
         ul {
             @for line in setup(site) {
                 li { (line) }
             }
-        }
-        (scatter_plot(site, unit))
-        (time_series(site, &format!("{parameter} ({unit})")))
-        (tabulate(&format!("Site {name} against the reference, in {unit}"), &site.evaluations, &EVALUATION_COLUMNS))
-        @if let Some(targets) = &site.targets {
-            p class="note" { (describe_targets(targets)) "." }
         }
     }
 }
@@ -92,15 +99,12 @@ fn scatter_plot(site: &SiteReport, unit: &str) -> Html {
     let ends = [references.clone().fold(f64::MAX, f64::min), references.fold(f64::MIN, f64::max)];
     let points = site.pairs.iter().map(|pair| (pair.reference, Some(pair.sensor)));
     let mut series = vec![Series::new("Hours", Mark::Points, points)];
-    let mut description = format!("Each of the {} points is one hour.", site.pairs.len());
     if let Some(metrics) = hourly_metrics(site, Period::All, Values::Raw)
         && let Some((slope, intercept)) = metrics.slope.zip(metrics.intercept)
     {
         series.push(Series::new("Regression", Mark::Solid, ends.into_iter().map(|x| (x, Some(intercept + slope * x)))));
-        description += &format!(" Their regression line has the slope {slope:.3}.");
     }
     series.push(Series::new("1:1", Mark::Dashed, ends.into_iter().map(|x| (x, Some(x)))));
-    description += " A perfect sensor would follow the 1:1 line.";
     let chart = Chart {
         title: "The sensor against the reference".to_owned(),
         x_axis: Axis::Number,
@@ -109,13 +113,13 @@ fn scatter_plot(site: &SiteReport, unit: &str) -> Html {
         series,
         limits: Vec::new(),
     };
-    chart.figure(&description)
+    chart.figure("A perfect sensor follows the 1:1 line.")
 }
 
 fn time_series(site: &SiteReport, y_label: &str) -> Html {
     let pairs = site.pairs.as_slice();
     let chart = Chart {
-        title: "The sensor and the reference over time".to_owned(),
+        title: "Over time".to_owned(),
         x_axis: Axis::Time,
         x_label: "Time (UTC)".to_owned(),
         y_label: y_label.to_owned(),
@@ -128,11 +132,7 @@ fn time_series(site: &SiteReport, y_label: &str) -> Html {
         ],
         limits: Vec::new(),
     };
-    chart.figure(&format!(
-        "The hours from {} to {} UTC in which both have a value.",
-        minute(&site.from_utc),
-        minute(&site.to_utc)
-    ))
+    chart.figure(&format!("Both have a value in {} hours.", pairs.len()))
 }
 
 /// Returns a line that is interrupted wherever two pairs are further apart than the closest two.

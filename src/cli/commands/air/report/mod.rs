@@ -7,14 +7,14 @@ pub(super) mod calibration;
 use std::path::PathBuf;
 
 use clap::Args;
+use overlay_air_quality::html::outline::TITLE;
 use overlay_air_quality::html::{monthly, yearly};
-use overlay_air_quality::operations::report::year::YearReport;
 use overlay_air_quality::operations::report::{DailyLimit, Month, Request};
 use overlay_client::Client;
 use overlay_core::api::request::Circle;
 use overlay_core::jurisdiction::Jurisdiction;
-use overlay_core::plural::plural;
 use overlay_core::time_zone::TimeZone;
+use overlay_transport::objects::ObjectRequest;
 
 use super::session::Session;
 use crate::cli::commands::table::fetch_listing;
@@ -25,13 +25,13 @@ use crate::cli::page::{parse_html_path, write};
 pub struct ReportArgs {
     /// A table that has air-quality views
     table: String,
-    /// The month, in the local time of the sites [default: the last complete one with readings, or else this one]
+    /// The month, in the local time of the sites [default: the last past one with a complete day, or else this one]
     #[arg(long, value_name = "YYYY-MM")]
     month: Option<Month>,
     /// Report on a year: limits, trends and sources [default: the last full one]
     #[arg(long, value_name = "YYYY", conflicts_with = "month")]
     year: Option<Option<u16>>,
-    /// The parameter [default: PM2.5, or with --year every pollutant that has a limit]
+    /// The parameter [default: every pollutant that has a limit]
     #[arg(long, value_name = "NAME")]
     parameter: Option<String>,
     /// The rules and limits: us, eu, eu-2030, uk, canada, india or who [default: those of the network]
@@ -53,7 +53,7 @@ pub struct ReportArgs {
     #[arg(long = "limit", value_name = "[NAME=]NUMBER", allow_negative_numbers = true)]
     limits: Vec<DailyLimit>,
     /// The heading of the page
-    #[arg(long, value_name = "TEXT", default_value = monthly::TITLE)]
+    #[arg(long, value_name = "TEXT", default_value = TITLE)]
     title: String,
     /// Number the sites instead of naming them, and withhold the reasons of flags
     #[arg(long)]
@@ -83,50 +83,33 @@ pub async fn run(client: &Client, args: ReportArgs) -> Result<Exit, CliError> {
         has_all_sites: args.all_sites,
         is_anonymous: args.anonymous,
         jurisdiction: args.jurisdiction,
+        pages: client.manage_objects(&ObjectRequest::List).await.ok().map(|objects| objects.publications),
         ..Request::default()
     };
-    let mut notices: Vec<&str> = scope.as_deref().into_iter().collect();
-    let (period, subject, page, is_internal) = if let Some(year) = args.year {
+    let (period, mut outline) = if let Some(year) = args.year {
         let report = cluster.run(Box::pin(request.run_year(&cluster, year, args.wind.as_deref()))).await?;
-        notices.extend(yearly::notices(&report, stale.is_some()));
-        print_answers(&report);
-        let page = yearly::render(&report, &args.title, &notices, overlay_console::FILES);
-        (report.year.to_string(), yearly::subject(&report), page, report.is_internal)
+        (report.year.to_string(), yearly::outline(&report))
     } else {
-        let report = cluster.run(request.run(&cluster)).await?;
-        notices.extend(monthly::notices(&report, stale.is_some()));
-        if report.is_wide {
-            eprintln!("to report on one place, add --site SITE, or --near LAT,LON --within DISTANCE");
-        }
-        let subject = format!("{} in {} at {}", report.parameter, report.month, plural(report.sites.len(), "site"));
-        let page = monthly::render(&report, &args.title, &notices, overlay_console::FILES);
-        (report.month.to_string(), subject, page, report.is_internal)
+        let report = cluster.run(Box::pin(request.run(&cluster))).await?;
+        (report.month.to_string(), monthly::outline(&report))
     };
+    outline.notices.extend(scope);
+    outline.is_stale = stale.is_some();
     let path = args.output.unwrap_or_else(|| PathBuf::from(format!("{}-{period}.html", args.table)));
-    write(&path, &page)?;
-    for notice in notices {
-        eprintln!("note: {notice}");
-    }
-    if is_internal && !args.all_sites {
-        eprintln!("to share it, first accept its sites with `overlay site {} --accept`", args.table);
-    }
-    let naming = if args.anonymous { "" } else { "; it names each site, unless you pass --anonymous" };
-    println!("wrote {}: {subject}{naming}", path.display());
-    Ok(Exit::OK)
-}
-
-fn print_answers(report: &YearReport) {
-    let mut lines = Vec::new();
-    for answer in yearly::answers(report) {
-        lines.push(format!("{} {}", answer.question, answer.summary));
-        lines.extend(answer.details.iter().map(|sentence| format!("  - {sentence}")));
-        lines.push(String::new());
-    }
-    lines.extend(yearly::basis(report));
-    for line in lines {
+    write(&path, &outline.render(&args.title, overlay_console::FILES))?;
+    for line in outline.summary() {
         // A device chooses the name of its site, which must not control the terminal.
         println!("{}", line.replace(char::is_control, " "));
     }
+    for note in outline.caveats().into_iter().chain(outline.hints.iter().map(String::as_str)) {
+        eprintln!("note: {note}");
+    }
+    if outline.is_internal && !args.all_sites {
+        eprintln!("to share it, first accept its sites with `overlay site {} --accept`", args.table);
+    }
+    let naming = if args.anonymous { "" } else { "; it names each site, unless you pass --anonymous" };
+    println!("wrote {}: {}{naming}", path.display(), outline.subject());
+    Ok(Exit::OK)
 }
 
 /// Says how the sites were chosen, if they were. It omits the centre, which may be a home.

@@ -1,8 +1,55 @@
-//! Decides which sites form the area of a report, and whether one median can describe them.
+//! Decides which sites form the area of a report, whether one median can describe them, and where a map
+//! may show them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use overlay_air_rules::area::distance_km;
+use overlay_cluster::publications::Publication;
+use serde::Deserialize;
+
+use super::request::Request;
 use super::rows::DayRow;
+use crate::operations::cluster::Cluster;
+use crate::operations::error::Result;
+use crate::operations::tables::view;
+
+/// The distance from its present position beyond which a site has moved. It is the default grid of a public page.
+const MOVED_KM: f64 = 0.5;
+
+/// Degrees north and east.
+pub type Position = (f64, f64);
+
+/// The positions that a public page would show, by the ID of the site.
+pub type Cells = BTreeMap<String, Position>;
+
+/// Returns the cells for the map of a report. `visits` are the positions that its sites had in its period.
+///
+/// Like the public page, a map has only the present position of a public outdoor site. A site that has moved is omitted,
+/// because its figures describe another place.
+pub async fn cells(cluster: &dyn Cluster, request: &Request, visits: &[(String, Position)]) -> Result<Cells> {
+    #[derive(Deserialize)]
+    struct Row {
+        site_id: String,
+        latitude: f64,
+        longitude: f64,
+    }
+    let Some(pages) = request.pages.clone() else { return Ok(Cells::new()) };
+    let page = Publication::current_or_default(pages, &request.table);
+    let sql = format!(
+        "SELECT site_id, latitude, longitude FROM {}(skip_lost => true)
+        WHERE site_status = 'outdoor' AND (listing = 'listed' OR (NOT has_list AND listing <> 'withdrawn'))
+            AND abs(latitude) <= 90 AND abs(longitude) <= 180",
+        view(&request.table, "site_states")
+    );
+    let rows: Vec<Row> = cluster.rows(sql).await?;
+    let mut present = Cells::from_iter(rows.into_iter().map(|row| (row.site_id, (row.latitude, row.longitude))));
+    for (site_id, then) in visits {
+        if present.get(site_id).is_some_and(|now| distance_km(*now, *then) > MOVED_KM) {
+            present.remove(site_id);
+        }
+    }
+    Ok(present.into_iter().map(|(site_id, (north, east))| (site_id, page.coarsen(north, east))).collect())
+}
 
 /// Keeps the sites that are within a radius on every day that has a position.
 ///

@@ -31,6 +31,10 @@ pub struct Day {
 #[derive(Debug)]
 pub struct Exceedance {
     pub limit: DailyLimit,
+    /// Whether the network's rules or the request set the limit. Otherwise it is WHO's, for comparison.
+    pub is_chosen: bool,
+    /// The area's highest day, in the statistic that the limit names.
+    pub highest: Option<f64>,
     /// The days on which a complete site has the statistic that the limit names.
     pub compared_days: usize,
     /// The days on which the median of those sites is above it.
@@ -75,8 +79,19 @@ pub fn site_days(days: &[DayRow], statistic: Statistic, rules: &Rules) -> SiteDa
     by_site
 }
 
+/// Returns a `statistic` of the sites that are complete on each day that has any.
+pub fn by_date(by_site: &SiteDays, statistic: Statistic) -> BTreeMap<Date, Vec<f64>> {
+    let mut values = BTreeMap::<Date, Vec<f64>>::new();
+    for day in by_site.values().flatten().filter(|day| day.is_complete) {
+        if let Some(value) = day.exact(statistic) {
+            values.entry(day.date).or_default().push(value);
+        }
+    }
+    values
+}
+
 /// Returns the median and the maximum of a `figure` of the sites that are complete on `date`.
-pub fn across_sites(by_site: &SiteDays, date: Date, figure: impl Fn(&SiteDay) -> Option<f64>) -> Option<(f64, f64)> {
+fn across_sites(by_site: &SiteDays, date: Date, figure: impl Fn(&SiteDay) -> Option<f64>) -> Option<(f64, f64)> {
     let complete = by_site.values().flatten().filter(|day| day.date == date && day.is_complete);
     let values: Vec<f64> = complete.filter_map(figure).collect();
     let highest = values.iter().copied().reduce(f64::max)?;
@@ -131,7 +146,7 @@ fn category(value: Option<f64>, date: Date, rules: &Rules) -> Option<&'static Ca
 }
 
 impl Exceedance {
-    pub(super) fn new(limit: DailyLimit, area: &[Day], by_site: &SiteDays) -> Exceedance {
+    pub(super) fn new(limit: DailyLimit, is_chosen: bool, area: &[Day], by_site: &SiteDays) -> Exceedance {
         let mut compared = Vec::new();
         for Day { date, .. } in area {
             compared.extend(across_sites(by_site, *date, |day| day.compared_with(&limit)));
@@ -140,7 +155,19 @@ impl Exceedance {
         let any_site_days = compared.iter().filter(|(_, highest)| limit.is_exceeded_by(*highest)).count();
         let incomplete = by_site.values().flatten().filter(|day| !day.is_complete);
         let incomplete_site_days = count_above(incomplete, &limit).unwrap_or(0);
-        Exceedance { limit, compared_days: compared.len(), area_days, any_site_days, incomplete_site_days }
+        let highest = compared.iter().map(|(median, _)| *median).reduce(f64::max);
+        let compared_days = compared.len();
+        Exceedance { limit, is_chosen, highest, compared_days, area_days, any_site_days, incomplete_site_days }
+    }
+
+    /// Returns how far the area's highest day is from the limit, which is at 1.
+    ///
+    /// A limit for single hours is exceeded by the share of the days that have such an hour, so that one cannot decide.
+    pub fn distance(&self) -> f64 {
+        if self.area_days > 0 && self.limit.statistic == Some(Statistic::Max1Hour) {
+            return 1.0 + self.area_days as f64 / self.compared_days as f64;
+        }
+        self.highest.map_or(0.0, |highest| highest / self.limit.value)
     }
 }
 

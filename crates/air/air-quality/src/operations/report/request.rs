@@ -4,25 +4,26 @@ use overlay_air_rules::kind::Kind;
 use overlay_air_rules::limits::DailyLimit;
 use overlay_air_rules::month::Month;
 use overlay_air_rules::names::parameter_name;
+use overlay_cluster::publications::Publication;
 use overlay_core::api::request::Circle;
 use overlay_core::jurisdiction::Jurisdiction;
 
 use crate::operations::cluster::Cluster;
 use crate::operations::error::{OperationError, Result};
 use crate::operations::site;
-use crate::operations::tables::Tables;
+use crate::operations::tables::{Tables, network_name};
 
 /// The subject of a report.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub struct Request {
     pub table: String,
-    /// If it is empty, a month has PM2.5, and a year every pollutant with a limit.
+    /// If it is empty, the report has every pollutant with a limit.
     pub parameter: String,
     /// The names or IDs of the only sites that count; by default all.
     pub sites: Vec<String>,
     /// The circle in which a site must also be.
     pub near: Option<Circle>,
-    /// By default the last month that is over and has readings, or else the present one.
+    /// By default the last month that is over and has a complete day, or else the present one.
     pub month: Option<Month>,
     /// By default those of the jurisdiction, and for a month also WHO's.
     pub limits: Vec<DailyLimit>,
@@ -32,6 +33,8 @@ pub struct Request {
     pub is_anonymous: bool,
     /// By default that of the network.
     pub jurisdiction: Option<Jurisdiction>,
+    /// The public pages of the cluster, whose grid a map must keep. There is no map if they are unknown.
+    pub pages: Option<Vec<Publication>>,
     /// The network's own limits as CSV. Running the request sets them.
     pub own_limits: String,
 }
@@ -51,6 +54,10 @@ impl Request {
         self.parameter = parameter_name(&self.parameter);
         if Kind::of(&self.parameter, "") == Kind::Direction {
             return Err(OperationError::Direction(self.parameter.clone()));
+        }
+        // The page of a network is not found by the name of an added table.
+        if network_name(cluster, &self.table) != self.table {
+            self.pages = None;
         }
         for site in &mut self.sites {
             *site = site::resolve(cluster, &self.table, site).await?;

@@ -1,6 +1,6 @@
 //! Reads a month from the checked views, and the rules that were applied to it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use overlay_air_rules::DAY_S;
 use overlay_air_rules::month::Month;
@@ -48,22 +48,18 @@ pub struct DayRow {
     pub distance_km: Option<f64>,
 }
 
-/// The rows of `TABLE_checked` that have the same site, time of day, status and calibration.
+/// The rows of `TABLE_checked` that have the same site, status and calibration.
 #[derive(Debug, Clone, Default, Deserialize)]
 pub struct HourGroup {
     #[serde(flatten)]
     pub origin: Origin,
-    /// From 0 to 23, in local standard time.
-    pub hour_of_day: usize,
     pub status: String,
     #[serde(default)]
     pub calibration: String,
     pub is_agency: bool,
     pub hours: usize,
-    /// The hours that have a value, and the sum of those.
+    /// The hours that have a value.
     pub usable: usize,
-    #[serde(default)]
-    pub total: f64,
     /// The hours that have an interval, and the sums of the distances from their values to its ends.
     pub with_interval: usize,
     #[serde(default)]
@@ -91,7 +87,7 @@ pub struct Adjustments {
 }
 
 /// A site that is not on the public list, or is indoor now.
-#[derive(Debug, PartialEq, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Deserialize)]
 pub struct HiddenSite {
     pub site_id: String,
     /// `indoor`, `private` or `waiting`.
@@ -119,6 +115,18 @@ pub async fn adjustments(cluster: &dyn Cluster, tables: &Tables<'_>, parameter: 
     })
 }
 
+impl Adjustments {
+    /// Returns these adjustments with only the rules and the calibrations of the parameter of a request.
+    pub async fn narrowed(&self, cluster: &dyn Cluster, request: &Request) -> Result<Adjustments> {
+        Ok(Adjustments {
+            hidden_sites: self.hidden_sites.clone(),
+            has_waiting_sites: self.has_waiting_sites,
+            flags: flag::covering(cluster, &request.table, Some(&request.parameter), None).await?,
+            calibrations: calibration::list(cluster, &request.table, Some(&request.parameter), None).await?,
+        })
+    }
+}
+
 /// Returns the days of a month, except the copies from which EPA has excluded events such as smoke.
 pub async fn days(cluster: &dyn Cluster, request: &Request, month: Month) -> Result<Vec<DayRow>> {
     let distance = distance_sql(request.near.map(|circle| (circle.latitude, circle.longitude)));
@@ -136,24 +144,51 @@ pub async fn days(cluster: &dyn Cluster, request: &Request, month: Month) -> Res
 }
 
 pub async fn hours(cluster: &dyn Cluster, request: &Request, month: Month) -> Result<Vec<HourGroup>> {
+    let sql = format!(
+        "SELECT site_id, site_name, site_status, time_zone, unit, status, calibration, is_agency, count(*) AS hours,
+            count(value) AS usable, count(value_low) AS with_interval, sum(value - value_low) AS total_below,
+            sum(value_high - value) AS total_above,
+            min(to_unixtime(local_time) - to_unixtime(utc)) AS offset_s, min(local_time)::date AS first_day
+        FROM {} GROUP BY 1, 2, 3, 4, 5, 6, 7, 8",
+        hours_of(request, month)
+    );
+    cluster.rows(sql).await
+}
+
+/// Returns the mean of the request's sites in `unit` by the hour of the day. A day counts once, however many sites it had.
+pub async fn by_hour(cluster: &dyn Cluster, request: &Request, month: Month, unit: &str) -> Result<[Option<f64>; 24]> {
+    #[derive(Deserialize)]
+    struct Row {
+        hour_of_day: usize,
+        mean: Option<f64>,
+    }
+    let sql = format!(
+        "SELECT extract(hour FROM start)::int AS hour_of_day, avg(mean) AS mean FROM (
+            SELECT date_trunc('hour', local_time) AS start, avg(value) AS mean
+            FROM {} AND coalesce(unit::text, '') = {} AND ({} OR site_status = 'outdoor') GROUP BY 1) AS hours
+        GROUP BY 1",
+        hours_of(request, month),
+        literal(unit),
+        request.has_all_sites
+    );
+    let rows: Vec<Row> = cluster.rows(sql).await?;
+    let means = BTreeMap::from_iter(rows.into_iter().map(|row| (row.hour_of_day, row.mean)));
+    Ok(std::array::from_fn(|hour| *means.get(&hour)?))
+}
+
+/// Returns the view and the WHERE clause of the checked hours of a month.
+fn hours_of(request: &Request, month: Month) -> String {
     let first = month.first();
     let end = month.end();
     // Only the condition on `utc` limits the scan. No time zone is a day from UTC.
-    let sql = format!(
-        "SELECT site_id, site_name, site_status, time_zone, unit, extract(hour FROM local_time)::int AS hour_of_day,
-            status, calibration, is_agency, count(*) AS hours, count(value) AS usable, sum(value) AS total,
-            count(value_low) AS with_interval, sum(value - value_low) AS total_below,
-            sum(value_high - value) AS total_above,
-            min(to_unixtime(local_time) - to_unixtime(utc)) AS offset_s, min(local_time)::date AS first_day
-        FROM {} WHERE {} AND utc >= '{}'::timestamptz AND utc < '{}'::timestamptz
-            AND local_time >= '{first}'::timestamp AND local_time < '{end}'::timestamp
-        GROUP BY 1, 2, 3, 4, 5, 6, 7, 8, 9",
+    format!(
+        "{} WHERE {} AND utc >= '{}'::timestamptz AND utc < '{}'::timestamptz
+            AND local_time >= '{first}'::timestamp AND local_time < '{end}'::timestamp",
         view(&request.table, "checked"),
         is_subject_of(request),
         format_utc(first.unix_seconds() - DAY_S),
         format_utc(end.unix_seconds() + DAY_S)
-    );
-    cluster.rows(sql).await
+    )
 }
 
 /// Returns the months, in UTC, in which a network has rows that are not lost, optionally only `since` one. Also returns the
@@ -185,20 +220,23 @@ pub async fn months(
     Ok((first_days.into_iter().map(Month::of).collect(), first_loss))
 }
 
-/// Returns the parameters that have readings in a month.
-pub async fn parameters(cluster: &dyn Cluster, table: &str, month: Month) -> Result<Vec<String>> {
-    let sql = format!("SELECT DISTINCT parameter FROM {} WHERE {} ORDER BY 1", view(table, "daily"), is_day_of(month));
-    cluster.values(sql).await
+/// Returns the parameters that have readings in a month, of those `among` a list unless that is empty.
+pub async fn parameters(cluster: &dyn Cluster, table: &str, month: Month, among: &[String]) -> Result<Vec<String>> {
+    let condition = format!("{} AND {}", is_day_of(month), is_among("parameter", among));
+    cluster
+        .values(format!("SELECT DISTINCT parameter FROM {} WHERE {condition} ORDER BY 1", view(table, "daily")))
+        .await
+}
+
+/// Returns the condition that a column has one of `values`. An empty list allows all.
+pub fn is_among<'a>(column: &str, values: impl IntoIterator<Item = &'a String>) -> String {
+    let literals = Vec::from_iter(values.into_iter().map(|value| literal(value)));
+    if literals.is_empty() { "true".to_owned() } else { format!("{column} IN ({})", literals.join(", ")) }
 }
 
 /// Returns the condition for the parameter and the sites of a request, whose `sites` must be IDs.
 fn is_subject_of(request: &Request) -> String {
-    let mut condition = format!("parameter = {}", literal(&request.parameter));
-    if !request.sites.is_empty() {
-        let site_ids: Vec<String> = request.sites.iter().map(|site_id| literal(site_id)).collect();
-        condition += &format!(" AND site_id IN ({})", site_ids.join(", "));
-    }
-    condition
+    format!("parameter = {} AND {}", literal(&request.parameter), is_among("site_id", &request.sites))
 }
 
 fn is_day_of(month: Month) -> String {

@@ -64,9 +64,8 @@ pub fn scale_to(unit: &str, days: &mut [DayRow], hours: &mut [HourGroup]) {
     let day_values = days.iter_mut().map(|DayRow { origin, value, mean, max_hour, .. }| {
         (origin, Vec::from_iter([value, mean, max_hour].into_iter().flatten()))
     });
-    let hour_totals = hours
-        .iter_mut()
-        .map(|group| (&mut group.origin, vec![&mut group.total, &mut group.total_below, &mut group.total_above]));
+    let hour_totals =
+        hours.iter_mut().map(|group| (&mut group.origin, vec![&mut group.total_below, &mut group.total_above]));
     for (origin, values) in day_values.chain(hour_totals) {
         if origin.unit != unit
             && let Ok(source) = origin.unit.parse::<Unit>()

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use arrow::array::RecordBatch;
 use futures::future::BoxFuture;
+use overlay_air_quality::html::outline::TITLE;
 use overlay_air_quality::html::{monthly, yearly};
 use overlay_air_quality::operations::calibration::comparison::Choice;
 use overlay_air_quality::operations::cluster::Cluster;
@@ -181,23 +182,24 @@ async fn write_report(
         month: month.map_err(|error| Failure::new(Reason::InvalidQuery, error.to_string()))?,
         is_anonymous: options.sites == Some(SiteLabels::Numbered),
         jurisdiction: options.jurisdiction,
+        pages: Some(cluster.writer.node.membership.catalog().current().objects()),
         ..report::Request::default()
     };
-    let title = options.title.as_deref().unwrap_or(monthly::TITLE);
-    match (options.year, request.month, options.wind.as_deref()) {
+    let (mut reply, mut outline) = match (options.year, request.month, options.wind.as_deref()) {
         (Some(text), None, wind) => {
             let Ok(year) = text.parse::<u16>() else { return Err(OperationError::InvalidYear(text)) };
             let report = request.run_year(cluster, Some(year), wind).await?;
-            let notices = yearly::notices(&report, cluster.is_stale.load(Ordering::Relaxed));
-            Ok(json!({ "year": year, "html": yearly::render(&report, title, &notices, console) }))
+            (json!({ "year": year }), yearly::outline(&report))
         }
         (None, _, None) => {
             let report = request.run(cluster).await?;
-            let notices = monthly::notices(&report, cluster.is_stale.load(Ordering::Relaxed));
-            Ok(json!({ "month": report.month.to_string(), "html": monthly::render(&report, title, &notices, console) }))
+            (json!({ "month": report.month.to_string() }), monthly::outline(&report))
         }
-        _ => Err(Failure::new(Reason::InvalidQuery, "pass either month, or year and optionally wind").into()),
-    }
+        _ => return Err(Failure::new(Reason::InvalidQuery, "pass either month, or year and optionally wind").into()),
+    };
+    outline.is_stale = cluster.is_stale.load(Ordering::Relaxed);
+    reply["html"] = outline.render(options.title.as_deref().unwrap_or(TITLE), console).into();
+    Ok(reply)
 }
 
 fn parse<T: DeserializeOwned>(arguments: Value) -> Result<T, Failure> {

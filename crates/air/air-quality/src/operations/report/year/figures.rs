@@ -1,6 +1,5 @@
 //! Computes the figures of a year from its rows.
 
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use overlay_air_rules::annual::Verdict;
@@ -14,8 +13,17 @@ use crate::operations::report::request::Request;
 use crate::operations::report::rows::HiddenSite;
 use crate::operations::report::selection::site_labels;
 use crate::operations::report::wind::Wind;
+use crate::operations::report::{Cells, descending};
 
-/// The figures of one year. It holds no position, and of the omitted sites only their number.
+/// The share of the most complete site's data that another needs, so that both describe nearly the same days.
+const COMPARABLE_SHARE_MIN: f64 = 0.9;
+/// The factor by which another statistic must be further from its limit than the mean, to be shown in its place.
+const MEAN_PREFERENCE: f64 = 2.0;
+/// The statistics that are the mean of a year.
+const PLAIN_MEAN: &str = "annual mean";
+const WEIGHTED_MEAN: &str = "weighted annual mean";
+
+/// The figures of one year. Of the omitted sites, it holds only their number.
 #[derive(Debug, Default)]
 pub struct YearReport {
     pub table: String,
@@ -26,7 +34,7 @@ pub struct YearReport {
     pub is_over: bool,
     /// The time of the report, in RFC 3339.
     pub created_utc: String,
-    pub site_count: usize,
+    pub cells: Cells,
     /// The number of indoor, retired and unlisted sites that are left out.
     pub omitted_sites: usize,
     /// Whether the report may show sites that have not been accepted.
@@ -42,7 +50,6 @@ pub struct YearReport {
 #[derive(Debug, Default)]
 pub struct Pollutant {
     pub parameter: String,
-    /// From the worst.
     pub comparisons: Vec<Comparison>,
     /// The labels and problems of the sensors that were probably faulty. The fields below leave them out.
     pub doubts: Vec<[String; 2]>,
@@ -50,11 +57,11 @@ pub struct Pollutant {
     pub unit: String,
     /// The statistic of their days, unless it is the mean.
     pub peak: Option<String>,
-    /// From the highest mean. Those without a mean are last.
+    /// In the order of the comparison that [leads](Pollutant::lead).
     pub sites: Vec<Site>,
-    /// The combined months, and the labels of the sites that they include.
+    /// The combined months, and the number of the sites that they include.
     pub area: MonthlyMeans,
-    pub area_sites: Vec<String>,
+    pub area_sites: usize,
     /// Present for the worst pollutant, and for any that exceeds a limit.
     pub wind: Option<Wind>,
 }
@@ -64,15 +71,10 @@ pub struct Pollutant {
 pub struct Site {
     pub id: String,
     pub label: String,
-    /// The mean of the year's months, if it has enough for a comparison.
-    pub mean: Option<f64>,
     /// The highest complete day.
     pub highest: Option<f64>,
     pub months: MonthlyMeans,
 }
-
-/// The months that a site needs for a comparison with others.
-const RANKED_MONTHS_MIN: usize = 9;
 
 /// One statistic and its limit, at all sites.
 #[derive(Debug, Default)]
@@ -81,27 +83,35 @@ pub struct Comparison {
     pub unit: String,
     pub limit: Option<f64>,
     pub limit_name: String,
-    /// The worst instrument of each site, from the worst site. It is never empty.
+    /// Whether the limit is one of the request.
+    pub is_requested: bool,
+    /// The worst instrument of each site, from the highest value; those that are not comparable follow. It is never empty.
     pub sites: Vec<SiteValue>,
 }
 
 /// A statistic at one site.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct SiteValue {
+    pub id: String,
     pub label: String,
     pub value: Option<f64>,
     pub is_lower_bound: bool,
     /// In percent.
     pub completeness: f64,
+    /// Whether the sensor is sound, and has as much data as the rules require.
+    pub is_complete: bool,
+    /// Whether the sensor is sound, and has nearly as much data as any other.
+    pub is_comparable: bool,
     pub outcome: Outcome,
     /// The reason why there is no verdict; otherwise empty.
     pub reason: String,
 }
 
 /// The result of a comparison with a limit, in ascending order of importance.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Outcome {
     /// The rules expect no verdict on this statistic.
+    #[default]
     Informative,
     /// There is no verdict.
     Unknown,
@@ -206,59 +216,76 @@ impl Pollutant {
                 doubts.push([label, problem.clone()]);
                 continue;
             }
-            let of_year = site.months.iter().filter(|(month, _)| month.first().ymd().0 == history.year);
-            let means = Vec::from_iter(of_year.map(|(_, mean)| *mean));
-            let mean = (means.len() >= RANKED_MONTHS_MIN).then(|| means.iter().sum::<f64>() / means.len() as f64);
-            sites.push(Site { id: id.clone(), label, mean, highest: site.highest, months: to_means(&site.months) });
+            sites.push(Site { id: id.clone(), label, highest: site.highest, months: to_means(&site.months) });
             series.push(&site.months);
         }
         let (area, members) = combine(&series);
-        let area_sites = members.into_iter().map(|index| sites[index].label.clone()).collect();
-        sites.sort_by(|a, b| descending(a.mean, b.mean).then(descending(a.highest, b.highest)));
         doubts.sort();
-        Pollutant {
+        let mut pollutant = Pollutant {
             comparisons: compare(&history.parameter, statistics, labels, problems),
             parameter: history.parameter,
             doubts,
             unit: history.unit,
             peak: history.peak,
-            sites,
+            sites: Vec::new(),
             area: to_means(&area),
-            area_sites,
+            area_sites: members.len(),
             wind: None,
+        };
+        if let Some((lead, _)) = pollutant.lead() {
+            sites.sort_by_cached_key(|site| {
+                lead.sites.iter().position(|other| other.id == site.id).unwrap_or(usize::MAX)
+            });
         }
+        pollutant.sites = sites;
+        pollutant
+    }
+
+    /// Returns each statistic at each site.
+    pub fn figures(&self) -> impl Iterator<Item = (&Comparison, &SiteValue)> {
+        self.comparisons.iter().flat_map(|comparison| comparison.sites.iter().map(move |site| (comparison, site)))
     }
 
     /// Returns the most important outcome, unless there is no statistic.
     pub fn worst(&self) -> Option<Outcome> {
-        self.comparisons.first().map(|comparison| comparison.sites[0].outcome)
+        self.figures().map(|(_, site)| site.outcome).max()
     }
 
-    /// Returns the highest ratio of a value to its limit.
-    pub(super) fn share_of_limit(&self) -> f64 {
-        let mut highest = 0.0_f64;
-        for comparison in &self.comparisons {
-            if let Some((value, limit)) = comparison.sites[0].value.zip(comparison.limit) {
-                highest = highest.max(value / limit);
-            }
-        }
-        highest
+    /// Returns the figure that stands for the pollutant: the one that is furthest above its limit.
+    ///
+    /// A figure that breaks a limit comes before all others, and then that of a requested limit. One from a part of the
+    /// year, or from a doubtful sensor, leads only if there is no better one.
+    pub fn lead(&self) -> Option<(&Comparison, &SiteValue)> {
+        let standing = |&(comparison, site): &(&Comparison, &SiteValue)| {
+            let is_sound = site.is_complete || site.is_comparable;
+            let is_judged = (site.value.is_some(), comparison.limit.is_some(), comparison.is_requested);
+            let class = (site.outcome == Outcome::Exceeded, is_judged, is_sound, site.outcome > Outcome::Met);
+            let weight = if comparison.statistic.contains(PLAIN_MEAN) { MEAN_PREFERENCE } else { 1.0 };
+            (class, comparison.distance(site).map(|distance| weight * distance), site.value)
+        };
+        self.figures().reduce(|lead, next| if standing(&next) > standing(&lead) { next } else { lead })
+    }
+
+    /// Returns the [distance](Comparison::distance) of the figure that leads.
+    pub fn distance(&self) -> Option<f64> {
+        let (comparison, site) = self.lead()?;
+        comparison.distance(site)
     }
 }
 
 impl Comparison {
-    /// Returns the first site if it is above the limit, or else the one with the highest value.
-    pub fn worst(&self) -> &SiteValue {
-        let first = &self.sites[0];
-        if first.outcome > Outcome::Met {
-            return first;
-        }
-        self.sites.iter().min_by(|a, b| descending(a.value, b.value)).unwrap_or(first)
-    }
-
-    /// Returns the sites that have an outcome, from the highest value.
-    pub fn with(&self, outcome: Outcome) -> Vec<&SiteValue> {
-        self.sites.iter().filter(|site| site.outcome == outcome).collect()
+    /// Returns how far a value is from the limit, which is at 1.
+    ///
+    /// A count of days or hours exceeds it by a share of the year. Its ratio to a limit that allows few or none would
+    /// outweigh any concentration.
+    pub fn distance(&self, site: &SiteValue) -> Option<f64> {
+        let (value, limit) = site.value.zip(self.limit)?;
+        Some(match self.unit.as_str() {
+            "days" if value > limit => 1.0 + (value - limit) / 365.0,
+            "hours" if value > limit => 1.0 + (value - limit) / 8760.0,
+            _ if limit > 0.0 => value / limit,
+            _ => 0.0,
+        })
     }
 }
 
@@ -273,7 +300,13 @@ fn compare(
     let excluded = Verdict::NotReferenceMethod.name();
     let judged = rows.clone().filter(|row| !row.level_unit.is_empty() && row.reason != excluded);
     let judged_sites = BTreeSet::from_iter(judged.map(|row| &row.site_id));
+    let weighted = rows.clone().filter(|row| row.statistic == WEIGHTED_MEAN && row.value.is_some());
+    let weighted_sites = BTreeSet::from_iter(weighted.map(|row| &row.site_id));
     for row in rows {
+        // A year has one mean: the one that the rules judge.
+        if row.statistic == PLAIN_MEAN && row.limit_value.is_none() && weighted_sites.contains(&row.site_id) {
+            continue;
+        }
         // The site's other monitor gives the verdicts.
         if row.reason == excluded && judged_sites.contains(&row.site_id) {
             continue;
@@ -285,17 +318,31 @@ fn compare(
             let end = statistic.find(',').unwrap_or(statistic.len());
             statistic.insert_str(end, &format!(" {}", unit_symbol(&row.level_unit)));
         }
-        let key = (statistic, row.unit.clone(), row.limit_name.clone(), row.limit_value.map(f64::to_bits));
+        let key =
+            (statistic, row.unit.clone(), row.limit_name.clone(), row.limit_value.map(f64::to_bits), row.is_requested);
         groups.entry(key).or_default().push(site_value(row, label, problems.contains_key(&row.site_id)));
     }
     let mut comparisons = Vec::new();
-    for ((statistic, unit, limit_name, limit), mut sites) in groups {
+    for ((statistic, unit, limit_name, limit, is_requested), mut sites) in groups {
         sites.sort_by(|a, b| b.outcome.cmp(&a.outcome).then(descending(a.value, b.value)).then(a.label.cmp(&b.label)));
         let mut seen = BTreeSet::new();
         sites.retain(|site| seen.insert(site.label.clone()));
-        comparisons.push(Comparison { statistic, unit, limit: limit.map(f64::from_bits), limit_name, sites });
+        let fullest = sites.iter().map(|site| site.completeness).fold(0.0, f64::max);
+        for site in &mut sites {
+            let has_days = site.completeness >= COMPARABLE_SHARE_MIN * fullest;
+            site.is_comparable = has_days && site.value.is_some() && !problems.contains_key(&site.id);
+        }
+        sites.sort_by(|a, b| b.is_comparable.cmp(&a.is_comparable).then(descending(a.value, b.value)));
+        comparisons.push(Comparison {
+            statistic,
+            unit,
+            limit: limit.map(f64::from_bits),
+            limit_name,
+            is_requested,
+            sites,
+        });
     }
-    comparisons.sort_by_key(|comparison| Reverse(comparison.sites[0].outcome));
+    comparisons.sort_by_key(|comparison| !comparison.statistic.contains(PLAIN_MEAN));
     comparisons
 }
 
@@ -311,9 +358,11 @@ fn site_value(row: &StatisticRow, label: &str, is_doubtful: bool) -> SiteValue {
         _ if is_above => Outcome::Above,
         _ => Outcome::Unknown,
     };
-    let label = label.to_owned();
     SiteValue {
-        label,
+        id: row.site_id.clone(),
+        label: label.to_owned(),
+        is_complete: row.complete && !is_doubtful,
+        is_comparable: false,
         value: row.value,
         is_lower_bound: row.is_lower_bound,
         completeness: row.completeness,
@@ -322,14 +371,68 @@ fn site_value(row: &StatisticRow, label: &str, is_doubtful: bool) -> SiteValue {
     }
 }
 
-fn descending(a: Option<f64>, b: Option<f64>) -> std::cmp::Ordering {
-    b.unwrap_or(f64::MIN).total_cmp(&a.unwrap_or(f64::MIN))
-}
-
 fn to_means(series: &Series) -> MonthlyMeans {
     let mut means = MonthlyMeans::default();
     for (month, mean) in series {
         means.add(month.first(), *mean, 1.0);
     }
     means
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns a pollutant with rows of a site, statistic, value, limit and completeness.
+    fn pollutant(rows: &[(&str, &str, f64, f64, f64)]) -> Pollutant {
+        let mut statistics = Vec::new();
+        let mut labels = BTreeMap::new();
+        for &(site, statistic, value, limit, completeness) in rows {
+            labels.insert(site.to_owned(), site.to_owned());
+            let complete = completeness >= 75.0;
+            statistics.push(StatisticRow {
+                site_id: site.to_owned(),
+                statistic: statistic.to_owned(),
+                unit: if matches!(statistic, "days" | "hours") { statistic } else { "UG/M3" }.to_owned(),
+                value: Some(value),
+                limit_value: Some(limit),
+                verdict: if value > limit { "exceeded" } else { "met" }.to_owned(),
+                reason: if complete { "" } else { "incomplete" }.to_owned(),
+                completeness,
+                complete,
+                ..StatisticRow::default()
+            });
+        }
+        Pollutant::new(History::default(), &statistics, &labels, &BTreeMap::new())
+    }
+
+    #[test]
+    fn a_count_does_not_outweigh_a_concentration() {
+        let distance = |statistic, value, limit| pollutant(&[("a", statistic, value, limit, 100.0)]).distance();
+        assert!(distance("hours", 1.0, 0.0) > Some(1.0));
+        assert!(distance("hours", 1.0, 0.0) < distance(PLAIN_MEAN, 5.1, 5.0));
+        assert!(distance("days", 80.0, 1.0) < distance(PLAIN_MEAN, 10.0, 5.0));
+    }
+
+    #[test]
+    fn the_mean_of_a_full_year_leads_unless_another_figure_says_more() {
+        for (mean, other, expected) in [
+            (8.0, ("b", PLAIN_MEAN, 95.0, 5.0, 1.0), 8.0),
+            (8.0, ("b", PLAIN_MEAN, 9.0, 5.0, 80.0), 9.0),
+            (8.0, ("a", "percentile", 45.0, 15.0, 100.0), 8.0),
+            (8.0, ("a", "percentile", 95.0, 15.0, 100.0), 95.0),
+            (4.9, ("a", "hours", 1.0, 0.0, 100.0), 1.0),
+        ] {
+            let pollutant = pollutant(&[("a", PLAIN_MEAN, mean, 5.0, 100.0), other]);
+            assert_eq!(pollutant.lead().unwrap().1.value, Some(expected), "{other:?}");
+        }
+    }
+
+    #[test]
+    fn compares_only_sites_with_nearly_the_same_days() {
+        let rows = [("a", 8.0, 100.0), ("b", 9.0, 90.0), ("c", 20.0, 89.0)];
+        let pollutant = pollutant(&rows.map(|(site, mean, completeness)| (site, PLAIN_MEAN, mean, 5.0, completeness)));
+        let order = Vec::from_iter(pollutant.figures().map(|(_, site)| (site.id.as_str(), site.is_comparable)));
+        assert_eq!(order, [("b", true), ("a", true), ("c", false)]);
+    }
 }

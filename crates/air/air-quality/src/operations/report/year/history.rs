@@ -13,6 +13,8 @@ use super::rows::{Rows, factor};
 const DAYS_MIN: usize = 4;
 /// The months that a site must share with the area's series to join it, so that its offset covers all seasons.
 const SHARED_MONTHS_MIN: usize = 12;
+/// The shortest time that has the ten pairs of equal months that a trend needs.
+const TREND_MONTHS_MIN: usize = 22;
 /// The ratio to the median site from which a monthly mean is unusual. It is below that of `TABLE_health`.
 const UNUSUAL_RATIO: f64 = 1.5;
 /// The months of a year in which health is examined. Each takes about half as long as reading the year.
@@ -143,6 +145,11 @@ fn full_months(totals: &BTreeMap<Month, (f64, usize)>) -> Series {
 pub fn combine(sites: &[&Series]) -> (Series, Vec<usize>) {
     let mut order = Vec::from_iter(0..sites.len());
     order.sort_by_key(|index| Reverse(sites[*index].len()));
+    // A shorter time has no trend that an offset could distort, and its chart should have all sites.
+    let months = sites.iter().flat_map(|site| site.keys().copied());
+    let start = months.clone().max().map(|last| (1..TREND_MONTHS_MIN).fold(last, |month, _| month.previous()));
+    let is_long = months.min() <= start;
+    let shared_min = if is_long { SHARED_MONTHS_MIN } else { 1 };
     let mut totals = BTreeMap::<Month, (f64, f64)>::new();
     let mut members = Vec::new();
     let mut total_offset = 0.0;
@@ -151,7 +158,7 @@ pub fn combine(sites: &[&Series]) -> (Series, Vec<usize>) {
         for (month, mean) in sites[index] {
             differences.extend(totals.get(month).map(|(sum, count)| mean - sum / count));
         }
-        if !members.is_empty() && differences.len() < SHARED_MONTHS_MIN {
+        if !members.is_empty() && differences.len() < shared_min {
             continue;
         }
         let offset = differences.iter().sum::<f64>() / differences.len().max(1) as f64;
@@ -187,6 +194,7 @@ mod tests {
     fn sites_that_join_or_leave_do_not_move_the_area() {
         let sites = [&seasons(36..48, 5.0), &seasons(0..48, 15.0), &seasons(0..20, 40.0), &seasons(37..48, 99.0)];
         assert_eq!(combine(&sites), (seasons(0..48, 20.0), vec![1, 2, 0]));
+        assert_eq!(combine(&[&seasons(0..5, 5.0), &seasons(3..5, 15.0)]), (seasons(0..5, 10.0), vec![0, 1]));
     }
 
     #[test]

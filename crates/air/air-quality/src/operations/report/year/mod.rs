@@ -19,10 +19,10 @@ use self::figures::Selection;
 pub use self::figures::{Comparison, Outcome, Pollutant, SiteValue, YearReport};
 use self::history::History;
 use self::rows::Scope;
-use super::doubts;
 use super::request::Request;
 use super::rows::{adjustments, months};
 use super::wind::WindRequest;
+use super::{area, descending, doubts};
 use crate::operations::calibration::format_utc;
 use crate::operations::cluster::Cluster;
 use crate::operations::error::{OperationError, Result};
@@ -94,7 +94,10 @@ impl Request {
             }
             pollutants.push(Pollutant::new(history, &found.statistics, &selection.labels, &problems));
         }
-        pollutants.sort_by(|a, b| b.worst().cmp(&a.worst()).then(b.share_of_limit().total_cmp(&a.share_of_limit())));
+        pollutants.sort_by(|a, b| {
+            let [a_is_above, b_is_above] = [a, b].map(|pollutant| pollutant.worst() > Some(Outcome::Met));
+            b_is_above.cmp(&a_is_above).then(descending(a.distance(), b.distance()))
+        });
         for (index, pollutant) in pollutants.iter_mut().enumerate() {
             if index > 0 && pollutant.worst() != Some(Outcome::Exceeded) {
                 break;
@@ -113,6 +116,11 @@ impl Request {
             let wind = request.run(cluster, &tables).await?;
             pollutant.wind = Some(wind);
         }
+        let mut visits = Vec::new();
+        for row in found.months.iter().filter(|row| row.year() == year) {
+            visits.extend(row.latitude.zip(row.longitude).map(|position| (row.key.site_id.clone(), position)));
+        }
+        let cells = area::cells(cluster, &self, &visits).await?;
         if adjustments(cluster, &tables, &self.parameter).await? != before {
             return Err(OperationError::ConcurrentChange);
         }
@@ -123,7 +131,7 @@ impl Request {
             has_default_rules: !is_overridden && tables.has_default_jurisdiction(),
             is_over: scope.is_over,
             created_utc: format_utc(now_s),
-            site_count: selection.labels.len(),
+            cells,
             omitted_sites: selection.omitted.len(),
             is_internal: self.has_all_sites || before.has_waiting_sites,
             has_sensors: found.has_sensors(),

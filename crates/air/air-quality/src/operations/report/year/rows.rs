@@ -16,6 +16,7 @@ use crate::operations::calibration::{distance_sql, format_utc};
 use crate::operations::cluster::Cluster;
 use crate::operations::error::{OperationError, Result};
 use crate::operations::report::request::Request;
+use crate::operations::report::rows::is_among;
 use crate::operations::tables::view;
 
 /// The years of a trend, including that of the report. One line describes a longer time poorly.
@@ -49,11 +50,15 @@ pub struct StatisticRow {
     pub reason: String,
     /// In percent.
     pub completeness: f64,
+    /// Whether that is as much as the rules require.
+    pub complete: bool,
     pub indicative: bool,
     /// Whether the value is the least that the missing ones allow.
     pub is_lower_bound: bool,
     /// For a limit of the request, the days that are above it whatever their missing hours were.
     pub certain_days: f64,
+    /// Whether the limit is one of the request.
+    pub is_requested: bool,
 }
 
 /// The rows of `TABLE_daily` that have the same site, month, parameter and unit.
@@ -65,6 +70,9 @@ pub struct MonthRow {
     pub is_outdoor: bool,
     /// The greatest distance from the centre of the request's circle.
     pub distance_km: Option<f64>,
+    /// Degrees north and east.
+    pub latitude: Option<f64>,
+    pub longitude: Option<f64>,
     pub parameter: String,
     #[serde(default)]
     pub unit: String,
@@ -173,22 +181,14 @@ impl<'a> Scope<'a> {
 
     /// Returns the condition for the sites and the parameters. An empty list means all.
     fn subject(&self, parameters: &BTreeSet<String>) -> String {
-        let mut condition = "true".to_owned();
-        for (column, values) in
-            [("parameter", Vec::from_iter(parameters)), ("site_id", Vec::from_iter(&self.request.sites))]
-        {
-            if !values.is_empty() {
-                let literals = Vec::from_iter(values.iter().map(|value| literal(value)));
-                condition += &format!(" AND {column} IN ({})", literals.join(", "));
-            }
-        }
-        condition
+        format!("{} AND {}", is_among("parameter", parameters), is_among("site_id", &self.request.sites))
     }
 
     fn statistics_sql(&self, subject: &str) -> String {
         format!(
             "SELECT site_id, site_status, parameter, statistic, coalesce(at_least, value) AS value, unit, limit_value,
-                limit_name, level_unit, verdict, reason, completeness, indicative, at_least IS NOT NULL AS is_lower_bound
+                limit_name, level_unit, verdict, reason, completeness, complete, indicative,
+                at_least IS NOT NULL AS is_lower_bound
             FROM {}(year => {}, jurisdiction => '{}') WHERE {subject}",
             view(&self.request.table, "annual"),
             self.days.start.ymd().0,
@@ -196,16 +196,21 @@ impl<'a> Scope<'a> {
         )
     }
 
+    /// Returns the query of the months. A day counts once, however many monitors an agency ran on it.
     fn months_sql(&self, subject: &str) -> String {
         let distance = distance_sql(self.request.near.map(|circle| (circle.latitude, circle.longitude)));
         format!(
-            "SELECT site_id, date_trunc('month', day::timestamp)::date AS first_day, parameter, unit, site_name,
-                CASE WHEN hours IS NULL AND mean IS NULL AND statistic <> 'mean' THEN statistic END AS peak,
-                bool_and(site_status = 'outdoor') AS is_outdoor, max({distance}) AS distance_km,
-                count(DISTINCT CASE WHEN complete THEN day END) AS days,
-                avg(coalesce(mean, value)) FILTER (WHERE complete) AS mean,
-                max(coalesce(mean, value)) FILTER (WHERE complete AND duration < 2 * {DAY_S}) AS highest
-            FROM {} AND {subject} GROUP BY 1, 2, 3, 4, 5, 6 ORDER BY 2, 1, 5",
+            "SELECT site_id, date_trunc('month', day::timestamp)::date AS first_day, parameter, unit, site_name, peak,
+                bool_and(is_outdoor) AS is_outdoor, max(distance_km) AS distance_km, avg(latitude) AS latitude,
+                avg(longitude) AS longitude, count(mean) AS days, avg(mean) AS mean, max(highest) AS highest
+            FROM (SELECT site_id, day, parameter, unit, site_name,
+                    CASE WHEN hours IS NULL AND mean IS NULL AND statistic <> 'mean' THEN statistic END AS peak,
+                    bool_and(site_status = 'outdoor') AS is_outdoor, max({distance}) AS distance_km,
+                    max(latitude) AS latitude, max(longitude) AS longitude,
+                    avg(coalesce(mean, value)) FILTER (WHERE complete) AS mean,
+                    max(coalesce(mean, value)) FILTER (WHERE complete AND duration < 2 * {DAY_S}) AS highest
+                FROM {} AND {subject} GROUP BY 1, 2, 3, 4, 5, 6) AS days
+            GROUP BY 1, 2, 3, 4, 5, 6 ORDER BY 2, 1, 5",
             self.days_since(self.trend_from)
         )
     }
@@ -288,6 +293,7 @@ fn judge_days(
     row.statistic = format!("daily {}s above {} {}", row.statistic, limit.value, unit_symbol(unit));
     row.unit = "days".to_owned();
     row.limit_value = Some(0.0);
+    row.is_requested = true;
     row.limit_name.clone_from(&limit.name);
     if row.reason == Verdict::UnknownUnit.name() {
         row.value = None;
