@@ -14,19 +14,17 @@ const MONTHS_MAX = 360;
 
 export function ReportForm({ table, sites }: { table: string; sites: Site[] }) {
   const [period, setPeriod] = useState("");
-  const [chosen, setParameter] = useState("PM2.5");
+  const [parameter, setParameter] = useState("");
   const [title, setTitle] = useState("Air quality report");
   const [hasNames, setHasNames] = useState(false);
   const measured = [...new Set(sites.flatMap((site) => site.parameters))].sort();
-  const parameters = measured.length > 0 ? measured : [chosen];
-  const parameter = parameters.includes(chosen) ? chosen : parameters[0]!;
   const months = monthsOf(sites);
   const years = [...new Set(months.map(([month]) => month.slice(0, 4)))];
   const yearOptions = years.map((year): [string, string] => [year, `The year ${year}`]);
   const isYear = years.includes(period);
   const { submit, isBusy, error } = useSubmit(async () => {
-    const subject = isYear ? { year: period } : { month: period, parameter };
-    const options = { ...subject, title, sites: hasNames ? "named" : "numbered" };
+    const subject = isYear ? { year: period } : { month: period };
+    const options = { ...subject, parameter, title, sites: hasNames ? "named" : "numbered" };
     const report = await read<{ month?: string; html: string }>("report", table, options);
     const name = `${table}-${report.month ?? period}.html`;
     saveFile(name, new Blob([report.html], { type: "text/html" }));
@@ -35,10 +33,7 @@ export function ReportForm({ table, sites }: { table: string; sites: Site[] }) {
   return (
     <Card title="Monthly or yearly report" class="report-form">
       <form class="body" onSubmit={submit}>
-        <p class="hint">
-          The report is one file that you can send by e-mail. For a PDF, open it and print it. Once the network has
-          public sites, it shows only those.
-        </p>
+        <p class="hint">One file to send by e-mail, or to print as a PDF.</p>
         <Input label="Title" value={title} onChange={setTitle} required maxLength={200} />
         <div class="fields">
           <Select
@@ -47,7 +42,12 @@ export function ReportForm({ table, sites }: { table: string; sites: Site[] }) {
             options={[["", "Latest complete month"], ...yearOptions, ...months]}
             onChange={setPeriod}
           />
-          {!isYear && <Select label="Parameter" value={parameter} options={parameters} onChange={setParameter} />}
+          <Select
+            label="Parameter"
+            value={parameter}
+            options={[["", "All pollutants"], ...measured.map((name): [string, string] => [name, name])]}
+            onChange={setParameter}
+          />
         </div>
         <Checkbox label="Show the names of the sites" checked={hasNames} onChange={setHasNames} />
         {error && <FormError error={error} />}
