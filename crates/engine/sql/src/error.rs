@@ -864,7 +864,25 @@ pub(crate) fn unexpected_token(expected: &str, found: Option<&TokenWithSpan>, sq
 
 fn mismatch(expected: &str, found: &str, position: Option<(u64, u64)>, sql: &str) -> String {
     let excerpt = position.map(|(line, column)| marked_excerpt(sql, line, column, found.chars().count() as u64));
-    format!("expected {expected}, found {found}{}", excerpt.unwrap_or_default())
+    let excerpt = excerpt.unwrap_or_default();
+    match position.and_then(|position| name_with_decimals(sql, position)) {
+        Some(name) => format!("the name {name} needs double quotes, as in \"{name}\"{excerpt}"),
+        None => format!("expected {expected}, found {found}{excerpt}"),
+    }
+}
+
+/// Returns the word that continues at a line and column, if it is like `pm2.5`, which is read as a name and a number.
+fn name_with_decimals(sql: &str, (line, column): (u64, u64)) -> Option<&str> {
+    let line = sql.lines().nth(usize::try_from(line).ok()?.checked_sub(1)?)?;
+    let (offset, _) = line.char_indices().nth(usize::try_from(column).ok()?.checked_sub(1)?)?;
+    let is_in_word = |character: char| character.is_alphanumeric() || character == '_' || character == '.';
+    let start = line[..offset].trim_end_matches(is_in_word).len();
+    let end = line.len() - line[offset..].trim_start_matches(is_in_word).len();
+    let word = &line[start..end];
+    let (point, _) = word.match_indices('.').find(|(point, _)| word[point + 1..].starts_with(char::is_numeric))?;
+    // The name of a table may precede it.
+    let name = &word[word[..point].rfind('.').map_or(0, |point| point + 1)..];
+    (start < offset && name.starts_with(char::is_alphabetic)).then_some(name)
 }
 
 /// Returns an excerpt of `sql` that marks the first name or string with this text. It is empty if there is none.
@@ -1050,6 +1068,20 @@ mod tests {
             mark_position("Expected: ), found: EOF at Line: 1, Column: 4", "(a EOF"),
             "expected ), found EOF\n  (a EOF\n     ^^^"
         );
+    }
+
+    #[test]
+    fn says_that_a_name_with_decimals_needs_quotes() {
+        for (sql, column, name) in [
+            ("SELECT pm2.5 FROM air", 11, Some("pm2.5")),
+            ("SELECT avg(é.pm2.5_atm)", 19, Some("pm2.5_atm")),
+            ("SELECT 1 2.5", 10, None),
+            ("SELECT 2.5x", 11, None),
+            ("SELECT a.b c.d", 13, None),
+            ("SELECT", 99, None),
+        ] {
+            assert_eq!(name_with_decimals(sql, (1, column)), name, "{sql}");
+        }
     }
 
     #[test]
