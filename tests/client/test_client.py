@@ -405,6 +405,16 @@ class ClientBehaviour(unittest.TestCase):
         self.assertRegex(repr(ipython.display.call_args.args[0]), r"^[\d,]+( of [\d,]+)? rows …$")
         self.assertEqual(repr(ipython.display.return_value.update.call_args.args[0]), f"{rows:,} rows")
 
+    def test_notebook_shows_the_first_rows_and_leaves_them_to_be_read(self) -> None:
+        with overlay_client.connect(node("A", "address")) as overlay:
+            small = overlay.sql("SELECT '<b>' AS tag")
+            self.assertEqual(small._repr_html_(), "<table><tr><th>tag</th></tr><tr><td>&lt;b&gt;</td></tr></table>")
+            self.assertEqual(small.to_arrow().to_pylist(), [{"tag": "<b>"}])
+            self.assertIsNone(small._repr_html_())
+            large = overlay.get_all()
+            self.assertEqual(str(large._repr_html_()).count("<tr>"), 11)
+            self.assertEqual(large.to_arrow().num_rows, overlay.get_all().to_arrow().num_rows)
+
     def test_errors_can_be_pickled(self) -> None:
         for kind in [
             overlay_client.OverlayError,

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import html
 import json
 import threading
 from collections.abc import Callable, Iterator
@@ -21,6 +22,9 @@ from .protobuf import first
 if TYPE_CHECKING:
     import pandas
     import polars
+
+#: The number of rows that a notebook shows of a result.
+SHOWN_ROWS = 10
 
 
 @dataclass(frozen=True)
@@ -200,6 +204,24 @@ class Result:
         frame = polars.from_arrow(self.to_arrow())
         assert isinstance(frame, polars.DataFrame)
         return frame
+
+    def _repr_html_(self) -> str | None:
+        """Shows the first rows in a notebook. Tickets are reusable, so the result can still be read afterwards."""
+        if self._is_read:
+            return None
+        rows: list[tuple[Any, ...]] = []
+        reading = _StreamGroup(self._open, Progress(self._info.total_records))
+        try:
+            for batch in (batch for part in self._info.endpoints for batch in reading.rows(part.ticket)):
+                rows += zip(*(column.to_pylist() for column in batch.slice(0, SHOWN_ROWS + 1).columns))
+                if len(rows) > SHOWN_ROWS:
+                    break
+        finally:
+            reading.end()
+        lines = ["".join(f"<th>{html.escape(name)}</th>" for name in self.schema.names)]
+        lines += ["".join(f"<td>{html.escape(str(value))}</td>" for value in row) for row in rows[:SHOWN_ROWS]]
+        more = f"<p>The first {SHOWN_ROWS} rows. <code>to_pandas()</code> reads all.</p>" if rows[SHOWN_ROWS:] else ""
+        return f"<table><tr>{'</tr><tr>'.join(lines)}</tr></table>{more}"
 
     def __repr__(self) -> str:
         columns = ", ".join(self.schema.names)
