@@ -32,7 +32,7 @@ impl MailServer {
     /// Validates the settings. The error includes the remedy.
     pub(super) fn parse(settings: &NotificationSettings) -> Result<MailServer, String> {
         let Some(server) = &settings.smtp else {
-            return Err("e-mail needs a mail server; set one under Settings, or with `overlay notify set`".into());
+            return Err("e-mail needs a mail server; the node's owner can set one under Settings".into());
         };
         let invalid = "write the mail server like smtp.example.org or smtp.example.org:587";
         if server.contains(['/', '@', '?', '#']) {
