@@ -32,7 +32,7 @@ export function Problems() {
           {kind === "damage" && subject && isOperator.value && (
             <Repair subject={subject} version={ticks} onReset={() => setResetting(subject)} />
           )}
-          {kind === "clock" && <ResumeRetention subject={subject} />}
+          {kind === "retention_paused" && <ResumeRetention table={subject} />}
           {problems.length > shown.length && <a href={href("settings")}>Show all {problems.length} problems</a>}
         </Notice>
       ))}

@@ -5,13 +5,8 @@ import { mayWrite, request } from "../api/http";
 import { ActionDialog } from "../ui/ActionDialog";
 import { Button } from "../ui/controls";
 
-const SUBJECT_PREFIX = "retention of ";
-
-/** `subject` is that of a problem with a clock. */
-export function ResumeRetention({ subject }: { subject: string }) {
+export function ResumeRetention({ table }: { table: string }) {
   const [isOpen, setOpen] = useState(false);
-  if (!subject.startsWith(SUBJECT_PREFIX)) return null;
-  const table = subject.slice(SUBJECT_PREFIX.length);
   async function resume() {
     await request("POST", `resume-retention/${encodeURIComponent(table)}`, { params: { now_ms: Date.now() } });
     return `Old rows of ${table} are deleted again.`;

@@ -49,6 +49,8 @@ pub enum ProblemKind {
     Certificate,
     /// The clock of the node or of a device is wrong.
     Clock,
+    /// The table that is the subject keeps its old rows, because the clock has jumped ahead.
+    RetentionPaused,
     /// A device exceeds its budget.
     DeviceBudget,
     /// Another member of the cluster does not respond, or cannot store readings.
@@ -92,6 +94,7 @@ impl ProblemKind {
         Self::Damage,
         Self::Certificate,
         Self::Clock,
+        Self::RetentionPaused,
         Self::DeviceBudget,
         Self::Member,
         Self::Alert,

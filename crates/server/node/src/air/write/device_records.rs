@@ -168,8 +168,7 @@ impl DeviceRecords {
                 "To keep only the last {period} again, choose Resume in the console's Settings, or run `overlay table \
                  retain {table} {period}`."
             );
-            // The console finds the table by this subject.
-            findings.insert((ProblemKind::Clock, format!("retention of {table}")), (message, remedy));
+            findings.insert((ProblemKind::RetentionPaused, table.to_owned()), (message, remedy));
         }
         let clocks = self.clocks();
         for (device, site, offset_ns) in clocks.wrong_clocks() {
