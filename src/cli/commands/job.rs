@@ -7,7 +7,7 @@ use clap::{Args, Subcommand};
 use overlay_client::Client;
 use overlay_cluster::jobs::{ApiKey, Area, Endpoint, Feed, JobSpec, Task};
 use overlay_core::duration::{format_duration, parse_duration};
-use overlay_node::air::service::feeds::airnow;
+use overlay_node::air::service::feeds::{AIRNOW, KEY_HEADER, OPENAQ, SENSOR_COMMUNITY, Service};
 use overlay_output::table::TextTable;
 use overlay_transport::objects::{JobState, JobStatus, ObjectRequest};
 
@@ -71,7 +71,7 @@ pub struct AddArgs {
     #[arg(long, value_name = "FILE", required_if_eq("source", "openaq"))]
     key_file: Option<PathBuf>,
     /// The HTTP header for the key
-    #[arg(long, value_name = "NAME", default_value = "X-API-Key", requires = "key_file")]
+    #[arg(long, value_name = "NAME", default_value = KEY_HEADER, requires = "key_file")]
     key_header: String,
     /// Another address of the service, such as a mirror
     #[arg(long, value_name = "URL", requires = "area")]
@@ -118,25 +118,20 @@ impl AddArgs {
                 (self.import(Feed::File { preset: preset.clone() }, &self.source)?, FILE_INTERVAL_S)
             }
             (None, None) => {
-                let (feed, url, interval_s) = self.service()?;
+                let (feed, Service { url, interval_s, .. }) = self.service()?;
                 (self.import(feed, self.base_url.as_deref().unwrap_or(url))?, interval_s)
             }
         };
         Ok(JobSpec { name: self.name.clone(), interval_s: self.every.unwrap_or(interval_s), task })
     }
 
-    /// Returns the named service with its default URL and interval in seconds.
-    fn service(&self) -> Result<(Feed, &'static str, u32), CliError> {
+    /// Returns the named service.
+    fn service(&self) -> Result<(Feed, Service), CliError> {
         match (self.source.as_str(), self.area) {
-            ("openaq", Some(area)) => {
-                Ok((Feed::OpenAq { area, includes_sensors: self.sensors }, "https://api.openaq.org", 1800))
-            }
+            ("openaq", Some(area)) => Ok((Feed::OpenAq { area, includes_sensors: self.sensors }, OPENAQ)),
             _ if self.sensors => Err(CliError::new(Exit::USAGE, "--sensors applies only to openaq")),
-            ("airnow", Some(area)) => Ok((Feed::AirNow { area }, airnow::BASE_URL, 600)),
-            // The service has only the last five minutes.
-            ("sensor-community", Some(area)) => {
-                Ok((Feed::SensorCommunity { area }, "https://data.sensor.community", 180))
-            }
+            ("airnow", Some(area)) => Ok((Feed::AirNow { area }, AIRNOW)),
+            ("sensor-community", Some(area)) => Ok((Feed::SensorCommunity { area }, SENSOR_COMMUNITY)),
             _ => Err(CliError::new(Exit::USAGE, "the source is unknown or incomplete")
                 .hint("give airnow, openaq or sensor-community with --area, or a URL with --preset or --device")),
         }

@@ -209,6 +209,7 @@ async fn foreign_hosts_without_the_key_reach_only_public_paths() {
             let reads = name.starts_with("quer")
                 || name == "own-invitation"
                 || ["snapshot", "events", "tables", "history", "alerts", "problems"].contains(&name)
+                || ["sensor-health", "time-zone", "week"].contains(&operation)
                 || ["series", "flags", "sites", "calibrations", "comparison", "report"].contains(&operation);
             let needs_key =
                 "tables/{name} undo/{name} declare/{name} publish/{name} alerts/{name} session logs/{name} writes \
@@ -225,6 +226,7 @@ async fn foreign_hosts_without_the_key_reach_only_public_paths() {
                         "set-rules",
                         "pause-alert",
                         "accept-sites",
+                        "jobs",
                     ]
                     .contains(&operation)
                     || ["backups", "back-up", "notifications", "notifications/test"].contains(&name)

@@ -213,6 +213,7 @@ async fn changes_need_a_valid_session_and_a_post_from_the_same_origin() {
                 "/api/v1/devices",
                 "/api/v1/people",
                 "/api/v1/backups",
+                "/api/v1/jobs/x",
                 "/api/v1/notifications",
                 "/query"
             ]

@@ -345,6 +345,7 @@ fn is_inspection(method: &Method, path: &str) -> bool {
         "/overlay.v1.Overlay/GetLogs" | "/overlay.v1.Overlay/GetWriteReport" => true,
         "/api/v1/writes" | "/api/v1/devices" => true,
         "/api/v1/backups" | "/api/v1/notifications" | "/api/v1/people" => method.is_safe(),
+        _ if path.starts_with("/api/v1/jobs/") => method.is_safe(),
         _ => path.starts_with("/api/v1/logs/"),
     }
 }
@@ -361,7 +362,7 @@ mod tests {
 
     #[test]
     fn changes_of_settings_need_a_confirmed_token() {
-        for path in ["/api/v1/backups", "/api/v1/notifications", "/api/v1/people"] {
+        for path in ["/api/v1/backups", "/api/v1/notifications", "/api/v1/people", "/api/v1/jobs/air"] {
             assert!(!needs_confirmation(&Method::GET, path));
             for method in [Method::POST, Method::PATCH, Method::DELETE] {
                 assert!(needs_confirmation(&method, path));

@@ -73,6 +73,9 @@ pub struct DeviceReply {
     pub unreachable: Vec<NodeId>,
     /// The settings to enter in a new device, including its secret.
     pub settings: String,
+    /// The address, path or token in `settings` that has the secret.
+    #[serde(default)]
+    pub credential: String,
     /// Warnings and next steps after a change.
     pub notes: Vec<String>,
 }

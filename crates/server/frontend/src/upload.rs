@@ -3,6 +3,7 @@
 //! An upload is the bytes of one file and a few options. It cannot name a path, a URL or a SQL statement, so a request
 //! cannot make a node read anything but that request.
 
+use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::time::Duration;
 
@@ -89,16 +90,17 @@ pub trait ImportService: Send + Sync + 'static {
         token: Option<Credential>,
     ) -> BoxFuture<'a, Result<(), Failure>>;
 
-    /// Declares a table as its columns and rows suggest, unless `is_dry_run`. Returns the equivalent command.
+    /// Declares a table as its columns and rows suggest, with the `units` of some columns. Without those, it changes
+    /// nothing. Returns the equivalent `command`, and the `values` whose units can be chosen.
     ///
     /// # Errors
-    /// Fails if the names suggest no complete declaration, or as an import does.
+    /// Fails if that makes no complete declaration, or as an import does.
     fn declare<'a>(
         &'a self,
         table: &'a str,
-        is_dry_run: bool,
+        units: Option<BTreeMap<String, String>>,
         token: Option<Credential>,
-    ) -> BoxFuture<'a, Result<String, Failure>>;
+    ) -> BoxFuture<'a, Result<serde_json::Value, Failure>>;
 }
 
 /// The destination and the options of an upload.

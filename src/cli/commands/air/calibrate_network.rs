@@ -1,8 +1,7 @@
 //! `overlay calibrate --network`: fits the history of a network, and starts or stops the job that continues it.
 
 use clap::Args;
-use overlay_air_quality::operations::calibration::network::{MakeReport, Request};
-use overlay_cluster::jobs::{JobSpec, Task};
+use overlay_air_quality::operations::calibration::network::{MakeReport, Request, job_name};
 use overlay_core::plural::plural;
 use overlay_transport::devices::DeviceRequest;
 use overlay_transport::objects::{ObjectRequest, Objects};
@@ -11,9 +10,6 @@ use super::calibrate::{Format, formula};
 use super::session::Session;
 use crate::cli::error::{CliError, Exit, to_cli_error};
 use crate::cli::json::to_json;
-
-/// The time between two runs of the job. Most find that the day's fits exist.
-const INTERVAL_S: u32 = 3600;
 
 #[derive(Debug, Args)]
 pub struct WholeNetworkArgs {
@@ -51,7 +47,7 @@ impl WholeNetworkArgs {
             devices: send(cluster, ObjectRequest::Devices(DeviceRequest::List)).await?.devices.instruments(),
         };
         let request = cluster.run(request.resolve(cluster)).await?;
-        let name = job_name(&request.table, &request.parameter);
+        let name = job_name("calibrate", &request.table, &request.parameter);
         if self.stop {
             send(cluster, ObjectRequest::RemoveJob { name }).await?;
             eprintln!("stopped; the last fits of {} expire within two days", request.table);
@@ -71,9 +67,7 @@ impl WholeNetworkArgs {
             eprintln!("add --apply to store {fits}, and to continue daily");
             return Ok(Exit::OK);
         }
-        let Request { table, parameter, monitors, excluded_monitors, .. } = request;
-        let task = Task::Calibrate { table, parameter, monitors, excluded_monitors };
-        send(cluster, ObjectRequest::AddJob(JobSpec { name: name.clone(), interval_s: INTERVAL_S, task })).await?;
+        send(cluster, ObjectRequest::AddJob(request.into_job())).await?;
         eprintln!("stored {fits}; the job {name} continues daily, and `overlay job list` shows its state");
         Ok(Exit::OK)
     }
@@ -81,16 +75,6 @@ impl WholeNetworkArgs {
 
 async fn send(cluster: &Session<'_>, request: ObjectRequest) -> Result<Objects, CliError> {
     cluster.client.manage_objects(&request).await.map_err(to_cli_error(cluster.client))
-}
-
-/// Returns a name such as `calibrate_air_pm25`. A checksum replaces the end of a table's name that would not fit.
-fn job_name(table: &str, parameter: &str) -> String {
-    let size = parameter.to_ascii_lowercase().replace(|letter: char| !letter.is_ascii_alphanumeric(), "");
-    if table.len() <= 30 {
-        return format!("calibrate_{table}_{size:.7}");
-    }
-    let checksum = table.bytes().fold(0_u32, |sum, byte| sum.wrapping_mul(31).wrapping_add(u32::from(byte)));
-    format!("calibrate_{table:.21}_{checksum:08x}_{size:.7}")
 }
 
 fn describe(report: &MakeReport) -> Vec<String> {

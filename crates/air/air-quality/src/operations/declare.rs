@@ -1,6 +1,9 @@
 //! Translates between a [`Declaration`] and the options of `overlay table declare`, and suggests one for a table.
 
+use std::collections::BTreeMap;
+
 use overlay_air_rules::names::{fold, is_known_parameter, parameter_name};
+use overlay_air_rules::units::units_of;
 use overlay_columnar::line_protocol::{FIELD_SUFFIX, TAG_SUFFIX};
 use overlay_core::declaration::{Checks, Declaration, DeclaredValue, SitesTable, Term};
 use overlay_core::table::ColumnDef;
@@ -10,6 +13,7 @@ use overlay_devices::vocabulary::{self, Quantity, Role};
 use overlay_host::shell::Shell;
 use overlay_import::ImportSpec;
 use overlay_sql::syntax::guards::guard_expression;
+use serde::Serialize;
 
 pub use super::declare_error::DeclareError;
 use super::declared_checks;
@@ -296,20 +300,59 @@ pub struct Suggestion {
     pub instruction: &'static str,
 }
 
-/// Returns the declaration that the command of [`suggest`] makes.
+/// A suggested value, and the units from which a user may choose.
+#[derive(Debug, Serialize)]
+pub struct UnitChoice {
+    pub column: String,
+    /// Empty if a column has it.
+    pub parameter: String,
+    /// Empty if the name of the column does not tell it.
+    pub unit: String,
+    pub units: Vec<&'static str>,
+    /// Whether the declaration fails without a unit.
+    pub is_required: bool,
+}
+
+/// Returns the declaration that the command of [`suggest`] makes. Complete it with [`choose_units`].
 ///
 /// # Errors
-/// Fails if there is no suggestion, if it lacks a unit, or as [`check_site`] does.
+/// Fails if there is no suggestion, or as [`check_site`] does.
 pub fn accept_suggestion(table: &str, schema: &TableSchema, sample: &Sample) -> Result<Declaration, DeclareError> {
     let Some(declaration) = suggested_declaration(table, schema, sample) else {
         return Err(DeclareError::NoSuggestion { table: table.to_owned(), advice: advice(table, schema, sample) });
     };
     check_site(&declaration, schema, sample)?;
-    if has_placeholder(&declaration) {
-        let command = command(table, &declaration);
-        return Err(DeclareError::IncompleteSuggestion { command });
-    }
     Ok(Declaration { time_zone: imported_time_zone(schema), ..declaration })
+}
+
+/// Returns the choices for the values of a suggestion, except those whose unit is in a column.
+pub fn unit_choices(declaration: &Declaration) -> Vec<UnitChoice> {
+    let mut choices = Vec::new();
+    for value in declaration.values.iter().filter(|value| value.unit.as_ref().and_then(Term::column).is_none()) {
+        let Measure { parameter, unit } = Measure::of(value);
+        let is_required = lacks_unit(value);
+        // A gas has the units of any pollutant.
+        let units = units_of(if parameter.is_empty() { "NO2" } else { &parameter });
+        let unit = if is_required { String::new() } else { unit };
+        choices.push(UnitChoice { column: value.column.clone(), parameter, unit, units, is_required });
+    }
+    choices
+}
+
+/// Gives the values of a suggestion the `units`, whose keys are their columns.
+///
+/// # Errors
+/// Fails if a key is not a value, if a unit does not fit its parameter, or if a value still lacks a required one.
+pub fn choose_units(declaration: &mut Declaration, units: &BTreeMap<String, String>) -> Result<(), DeclareError> {
+    for (column, unit) in units {
+        let value = declaration.values.iter_mut().find(|value| value.column == *column);
+        let value = value.ok_or_else(|| DeclareError::NotSuggested(column.clone()))?;
+        value.unit = Some(Term::Constant(validate_unit(column, constant(Some(&value.parameter)), unit)?));
+    }
+    match declaration.values.iter().find(|value| lacks_unit(value)) {
+        Some(value) => Err(DeclareError::UnchosenUnit(value.column.clone())),
+        None => Ok(()),
+    }
 }
 
 /// Checks that a declaration without a column of sites does not merge several.

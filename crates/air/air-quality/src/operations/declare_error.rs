@@ -73,8 +73,10 @@ pub enum DeclareError {
 
     #[error("no declaration is suggested for {table}; {advice}")]
     NoSuggestion { table: String, advice: String },
-    #[error("the names of the columns do not state every unit; replace UNIT in: overlay {command}")]
-    IncompleteSuggestion { command: String },
+    #[error("the name of the column {0:?} does not state its unit; choose one")]
+    UnchosenUnit(String),
+    #[error("the column {0:?} is not among the suggested values; omit its unit")]
+    NotSuggested(String),
 }
 
 fn choices(parameter: &str) -> String {

@@ -31,6 +31,8 @@ pub struct Description {
     pub supporting_tables: Vec<String>,
     /// Changes when the meaning of a column does.
     pub layout_version: String,
+    /// The column of site IDs in the first table, if it has one.
+    pub site_column: Option<String>,
     /// Whether some table is known not to be an agency's, and whether some may be.
     pub has_sensors: bool,
     pub may_have_monitors: bool,
@@ -70,6 +72,7 @@ pub fn describe(cluster: &dyn Cluster, table: &str) -> Result<Description> {
         index: tables.jurisdiction().index(),
         supporting_tables,
         layout_version: format!("{:x}", version.finish()),
+        site_column: tables.members[0].layout.site.column().map(str::to_owned),
         has_sensors: !tables.members.iter().all(Member::may_have_monitors),
         may_have_monitors: tables.may_have_monitors(),
         may_have_positions,

@@ -12,6 +12,7 @@ pub mod flag;
 pub mod joining;
 pub mod remedy;
 pub mod report;
+pub mod sensors;
 pub mod series;
 pub mod site;
 mod site_column;

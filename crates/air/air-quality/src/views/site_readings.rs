@@ -125,7 +125,7 @@ pub struct Labels<'a> {
     pub daily: Option<DailyKind<'a>>,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum Channel {
     A,
     B,

@@ -18,7 +18,7 @@ use crate::http::{HttpFrontend, json_response, last_segment, read_json};
 use crate::result_rows::encoding_failure;
 
 /// Returns the routes. Changes have paths of their own, because the access policy ignores the method.
-pub(crate) fn routes() -> [(&'static str, MethodRouter<Arc<HttpFrontend>>); 14] {
+pub(crate) fn routes() -> [(&'static str, MethodRouter<Arc<HttpFrontend>>); 18] {
     [
         ("/api/v1/air-rules", get(rules)),
         ("/api/v1/series/{name}", route(MethodFilter::POST, Operation::Series)),
@@ -31,6 +31,13 @@ pub(crate) fn routes() -> [(&'static str, MethodRouter<Arc<HttpFrontend>>); 14] 
         ("/api/v1/calibrations/{name}", route(MethodFilter::GET, Operation::ListCalibrations)),
         ("/api/v1/comparison/{name}", route(MethodFilter::GET, Operation::Compare)),
         ("/api/v1/calibrate/{name}", route(MethodFilter::POST, Operation::Calibrate)),
+        ("/api/v1/sensor-health/{name}", route(MethodFilter::GET, Operation::Health)),
+        ("/api/v1/time-zone/{name}", route(MethodFilter::GET, Operation::TimeZone)),
+        ("/api/v1/week/{name}", route(MethodFilter::GET, Operation::Week)),
+        (
+            "/api/v1/jobs/{name}",
+            route(MethodFilter::GET, Operation::ListJobs).merge(route(MethodFilter::POST, Operation::ChangeJobs)),
+        ),
         ("/api/v1/use-channel/{name}", route(MethodFilter::POST, Operation::UseChannel)),
         ("/api/v1/note-repair/{name}", route(MethodFilter::POST, Operation::NoteRepair)),
         ("/api/v1/report/{name}", route(MethodFilter::GET, Operation::Report)),

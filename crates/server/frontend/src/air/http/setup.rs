@@ -1,5 +1,7 @@
 //! Serves the steps that follow an import: declaring a table, choosing its rules, and previewing and publishing its page.
 
+use std::collections::BTreeMap;
+
 use axum::body::Body;
 use axum::extract::State;
 use axum::http::request::Parts;
@@ -18,8 +20,8 @@ use crate::http::cluster::{Frontend, Outcome, QueryString};
 use crate::http::parameters::parse_value;
 use crate::http::{HttpFrontend, console, json_response, last_segment, read_body, read_json};
 
-/// Declares a table as the names of its columns suggest, and responds with the equivalent command.
-pub(crate) async fn declare(State(frontend): Frontend, head: Parts) -> Outcome {
+/// Declares a table as the names of its columns suggest. The body may map columns to their units.
+pub(crate) async fn declare(State(frontend): Frontend, head: Parts, body: Body) -> Outcome {
     let mut query = QueryString::parse(&head.uri)?;
     let is_dry_run: bool = match query.take("dry_run") {
         Ok(value) => parse_value("dry_run", &value)?,
@@ -27,8 +29,11 @@ pub(crate) async fn declare(State(frontend): Frontend, head: Parts) -> Outcome {
     };
     query.finish()?;
     let token = head.extensions.get::<Credential>().cloned();
-    let command = frontend.imports.declare(last_segment(&head.uri), is_dry_run, token).await?;
-    Ok(json_response(&json!({ "command": command })))
+    let body = read_body(body).await?;
+    let units = if body.is_empty() { Ok(BTreeMap::new()) } else { serde_json::from_slice(&body) };
+    let units = units.map_err(|error| Failure::new(Reason::InvalidQuery, format!("invalid units: {error}")))?;
+    let outcome = frontend.imports.declare(last_segment(&head.uri), (!is_dry_run).then_some(units), token).await?;
+    Ok(json_response(&outcome))
 }
 
 /// Sets the jurisdiction or the own limits of a table's network.

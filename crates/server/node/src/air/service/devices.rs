@@ -220,7 +220,9 @@ impl DeviceManager {
                 text
             }
         };
-        Ok(DeviceReply { settings, notes, ..DeviceReply::default() })
+        let credential = settings.split([' ', '\n', '"', '\'', ';']).find(|word| word.contains(&*secret));
+        let credential = credential.unwrap_or_default().to_owned();
+        Ok(DeviceReply { settings, credential, notes, ..DeviceReply::default() })
     }
 
     /// Returns the caretaker who has added the device of a token. Fails if the caller is another caretaker.

@@ -8,7 +8,7 @@
 //! - `instruments` stores, lists and assigns the keys of devices.
 //! - `subscriptions` subscribes to MQTT brokers.
 //! - [`feeds`] downloads the readings of publishers, and `feed_writer` writes them for scheduled jobs.
-//! - `operations` flags, edits sites, calibrates and reports, for the console.
+//! - `operations` flags, edits sites, calibrates and reports, for the console. `network_jobs` schedules its imports.
 //!
 //! Alerts and pages run the statements of [`overlay_air_quality::monitoring`] as any client would.
 
@@ -18,6 +18,7 @@ pub(crate) mod devices;
 pub(crate) mod feed_writer;
 pub mod feeds;
 mod instruments;
+mod network_jobs;
 mod networks;
 pub(crate) mod objects;
 pub(crate) mod operations;

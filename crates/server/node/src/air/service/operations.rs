@@ -14,6 +14,7 @@ use overlay_air_quality::operations::error::OperationError;
 use overlay_air_quality::operations::flag::{self, Matching, Rule};
 use overlay_air_quality::operations::remedy::{ChannelChoice, Repair};
 use overlay_air_quality::operations::report::{self, Month};
+use overlay_air_quality::operations::sensors;
 use overlay_air_quality::operations::site::{self, Edit};
 use overlay_air_quality::operations::{calibration, description, series};
 use overlay_client::Client;
@@ -37,6 +38,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
+use super::network_jobs;
 use super::objects::{INTERVAL_S_DEFAULT, STALE_AFTER_S_DEFAULT};
 use crate::write::entry::importer::leader_client;
 use crate::write::writer::TableWriter;
@@ -83,7 +85,7 @@ impl NetworkService for NetworkApi {
             let client = leader_client(&self.writer.node, &self.connector, credential);
             let mut cluster = NodeCluster::new(&self.writer, &self.queries, &caller, Leader::Remote(&client));
             cluster.time_zone = time_zone;
-            dispatch(&cluster, operation, &table, arguments, self.console)
+            dispatch(&cluster, &client, operation, &table, arguments, self.console)
                 .await
                 .map_err(OperationError::without_commands)
         })
@@ -121,6 +123,7 @@ enum SiteLabels {
 
 async fn dispatch(
     cluster: &NodeCluster<'_>,
+    client: &Client,
     operation: Operation,
     table: &str,
     arguments: Value,
@@ -158,6 +161,17 @@ async fn dispatch(
         Operation::Calibrate => {
             let request = calibration::Request { table: table.to_owned(), ..parse(arguments)? };
             json!(Box::pin(request.run(cluster)).await?)
+        }
+        Operation::Health => json!(sensors::health(cluster, table).await?),
+        Operation::TimeZone => json!(sensors::time_zone(cluster, table).await?),
+        Operation::Week => {
+            let Filter { parameter, site_id } = parse(arguments)?;
+            json!(sensors::week(cluster, table, &site_id.unwrap_or_default(), &parameter.unwrap_or_default()).await?)
+        }
+        Operation::ListJobs => json!(network_jobs::send(client, ObjectRequest::ListJobs).await?),
+        Operation::ChangeJobs => {
+            let request = parse::<network_jobs::Change>(arguments)?.into_request(cluster, table).await?;
+            json!(network_jobs::send(client, request).await?)
         }
         Operation::UseChannel => json!(parse::<ChannelChoice>(arguments)?.store(cluster, table).await?),
         Operation::NoteRepair => {

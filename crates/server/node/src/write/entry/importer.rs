@@ -9,7 +9,7 @@
 //!
 //! If another write changes the table's schema between steps 2 and 3, both steps are repeated.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, Seek};
 use std::path::{Path, PathBuf};
@@ -177,9 +177,9 @@ impl ImportService for Importer {
     fn declare<'a>(
         &'a self,
         table: &'a str,
-        is_dry_run: bool,
+        units: Option<BTreeMap<String, String>>,
         token: Option<Credential>,
-    ) -> BoxFuture<'a, Result<String, Failure>> {
+    ) -> BoxFuture<'a, Result<serde_json::Value, Failure>> {
         Box::pin(async move {
             let invalid = |message: String| Failure::new(Reason::InvalidTableRequest, message);
             let catalog = self.writer.current_catalog();
@@ -193,14 +193,15 @@ impl ImportService for Importer {
                 }
             }
             let suggested = declare::accept_suggestion(table, &version.schema, &sample);
-            let declaration = suggested.map_err(|error| invalid(error.to_string()))?;
-            let command = format!("overlay {}", declare::command(table, &declaration));
-            if !is_dry_run {
+            let mut declaration = suggested.map_err(|error| invalid(error.to_string()))?;
+            if let Some(units) = &units {
+                declare::choose_units(&mut declaration, units).map_err(|error| invalid(error.to_string()))?;
                 let change = self.writer.new_change_id()?;
-                let edit = TableEdit::Declare(Some(Box::new(declaration)));
+                let edit = TableEdit::Declare(Some(Box::new(declaration.clone())));
                 self.client(token).edit_table(table, &edit, change).await?;
             }
-            Ok(command)
+            let command = format!("overlay {}", declare::command(table, &declaration));
+            Ok(serde_json::json!({ "command": command, "values": declare::unit_choices(&declaration) }))
         })
     }
 }

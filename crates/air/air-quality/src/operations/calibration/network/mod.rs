@@ -31,7 +31,7 @@ use crate::operations::cluster::Cluster;
 use crate::operations::error::{OperationError, Result};
 use crate::operations::tables::{SupportingTable, view};
 
-pub use self::request::Request;
+pub use self::request::{Request, job_name};
 
 /// The period before the newest stored fit in which the job still adds missing ones, because their hours came late.
 const BACKFILL_S: i64 = 7 * DAY_S;

@@ -21,6 +21,23 @@ use self::download::DownloadError;
 /// The number of consecutive failed hours or series after which the server or the cluster may be down.
 pub const FAILURES_MAX: i64 = 3;
 
+/// The usual HTTP header of an API key, which is also OpenAQ's.
+pub const KEY_HEADER: &str = "X-API-Key";
+
+/// The name of a publisher's service, with the defaults of a job that imports from it.
+#[derive(Debug, Clone, Copy)]
+pub struct Service {
+    pub name: &'static str,
+    pub url: &'static str,
+    pub interval_s: u32,
+}
+
+pub const AIRNOW: Service = Service { name: "airnow", url: airnow::BASE_URL, interval_s: 600 };
+pub const OPENAQ: Service = Service { name: "openaq", url: "https://api.openaq.org", interval_s: 1800 };
+/// This service has only the last five minutes.
+pub const SENSOR_COMMUNITY: Service =
+    Service { name: "sensor-community", url: "https://data.sensor.community", interval_s: 180 };
+
 /// The reason why readings were not imported.
 #[derive(Debug, thiserror::Error)]
 pub enum FeedError {
