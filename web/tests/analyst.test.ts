@@ -58,19 +58,16 @@ test("a single node opens on its data, without the pages about clusters", async 
   await open("");
   await expect(page).toHaveURL(/#\/tables$/);
   await expect(page.getByText("No tables yet")).toBeVisible();
-  const links = page.getByRole("navigation").getByRole("link");
-  await expect(links.first()).toHaveText("SQL");
-  await expect(links.filter({ hasText: /Cluster|Fairness/ })).toHaveCount(0);
+  const links = page.getByRole("navigation", { name: "Engine" }).getByRole("link");
+  await expect(links).toHaveText(["Tables", "SQL", "Queries", "Writes"]);
 
   await cluster.importCsv("park", ["time,north,east,pm25", "2024-06-01T00:00Z,51.5,-0.1,4"]);
-  const declare = ["table", "declare", "park", "--value", "pm25"];
-  await cluster.overlay(...declare);
   await open("");
   await expect(page).toHaveURL(/#\/tables$/);
+  await cluster.overlay("table", "declare", "park", "--value", "pm25");
   await page.getByRole("link", { name: "park_hourly" }).click();
   await expect(cells(region(page, "park_hourly"), /PM2.5/)).toContainText(["4", "UG/M3"]);
 
-  await cluster.overlay(...declare, "--latitude", "north", "--longitude", "east");
   await open("");
   await expect(page).toHaveURL(/#\/air\?table=park/);
 });
@@ -119,7 +116,7 @@ test("the import dialog has fields for what it advises", async ({ page, open, cl
   await expect(dialog).toContainText('Skipped units of gauge.csv: ",cm"');
   await expect(select(page, "Type of level")).toHaveValue("DOUBLE");
   await dialog.getByLabel("--null").fill("off; 5.5");
-  await dialog.getByLabel("--time-zone").fill("Asia/Tokyo");
+  await dialog.getByLabel("Time zone").fill("Asia/Tokyo");
   await button(dialog, "More options").click();
   await expect(dialog.getByLabel("--delimiter")).toBeVisible();
   await expect(cells(dialog, /17:00/)).toHaveText([/^2024-02-29T17:00:00/, "NULL"]);

@@ -8,7 +8,7 @@ test("an operator connects a device", ({ page }) =>
     await page.goto(`${cluster.url}/#session=${cluster.token}`);
     await expect(page.getByRole("banner")).toContainText(/Live from A.*Operator/);
     await page.goto(`${cluster.url}/#/sensors?tab=devices`);
-    await page.getByRole("button", { name: "Add a device" }).click();
+    await page.getByRole("button", { name: "Add a sensor" }).click();
     const dialog = page.getByRole("dialog");
     await dialog.getByLabel("Kind").selectOption("line-protocol");
     await dialog.getByLabel("Name", { exact: true }).fill("porch");
@@ -24,7 +24,12 @@ test("an operator connects a device", ({ page }) =>
     expect(await write("air,sensor=other pm25=1")).toBe(400);
     await expect(settings).toContainText("Refused: the token writes only the site porch");
     expect(await write("air pm25=12.5")).toBe(204);
-    await expect(settings).toContainText(/Received a reading:.*sensor porch, pm25 12\.5/);
+    await expect(settings).toContainText("Received a reading");
+    await expect(settings.getByLabel("Its secret")).toHaveValue(token);
+    await settings.getByRole("link", { name: "Show it" }).click();
+    await expect(region(page, "Place and privacy")).toContainText("42.1°, -122.7°");
+    expect(await write("air,sensor=other pm25=1")).toBe(400);
+    await expect(page.getByRole("main")).toContainText(/Readings refused.*Refused: the token writes only/);
 
     expect(await write("air o3=0.05")).toBe(204);
     await page.getByRole("button", { name: "1 used, 1 unused" }).click();
@@ -34,8 +39,8 @@ test("an operator connects a device", ({ page }) =>
     await dialog.getByRole("button", { name: "Assign" }).click();
     await expect(page.getByRole("button", { name: "2 used, 0 unused" })).toBeVisible();
 
-    await page.getByRole("button", { name: "Remove porch" }).click();
+    await page.getByRole("button", { name: "Remove" }).click();
     await dialog.getByRole("button", { name: "Remove", exact: true }).click();
-    await expect(page.getByRole("button", { name: "Remove porch" })).toHaveCount(0);
+    await expect(page.getByRole("button", { name: "Remove" })).toHaveCount(0);
     expect(await write("air pm25=1")).toBe(401);
   }));

@@ -121,13 +121,18 @@ export async function svgTexts(page: Page): Promise<string[]> {
 }
 
 /** Returns what axe-core finds serious or critical in the page's current state. */
-export async function seriousViolations(page: Page): Promise<string[]> {
+export function seriousViolations(page: Page): Promise<string[]> {
+  return violations(page, ["serious", "critical"]);
+}
+
+/** Returns what axe-core finds in the page's current state, by default of any impact. */
+export async function violations(page: Page, impacts?: string[]): Promise<string[]> {
   await page.evaluate(axe.source);
   const violations = await page.evaluate(async () => {
     const results = await (window as unknown as { axe: typeof axe }).axe.run({ resultTypes: ["violations"] });
     return results.violations;
   });
   return violations
-    .filter(({ impact }) => impact === "serious" || impact === "critical")
+    .filter(({ impact }) => impacts?.includes(impact!) ?? true)
     .flatMap(({ id, nodes }) => nodes.map(({ html, failureSummary }) => `${id}: ${html}: ${failureSummary}`));
 }

@@ -19,7 +19,7 @@ test("a long history is shown some days at a time", async ({ page, open, cluster
   await cluster.importCsv("air", ["time,sensor,lat,lon,pm25", ...lines]);
   await cluster.overlay(..."table declare air --site sensor --value pm25 --latitude lat --longitude lon".split(" "));
 
-  await open("sensors?table=air&tab=calibration");
+  await open("sensors?table=air&site=roof&tab=calibration");
   await expect(region(page, "Comparison")).toContainText("Comparing from 2024-06-19.");
   await expect(page.getByText("Choose a reference")).toBeVisible();
 

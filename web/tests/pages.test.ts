@@ -19,7 +19,7 @@ const PAGES: Record<string, (page: Page) => Promise<unknown>> = {
     await expect(page.getByRole("cell", { name: "NULL" })).toBeVisible();
   },
   Tables: (page) => expect(page.getByRole("img", { name: /^Stored/ }).first()).toBeVisible(),
-  async Air(page) {
+  async Map(page) {
     await region(page, "Sites").getByRole("button", { name: /AQI/ }).first().click();
     await expect(page.getByRole("table", { name: "Daily means" })).toBeVisible();
   },

@@ -95,8 +95,8 @@ test.describe("the network guide", () => {
       await save(page, "air");
 
       await page.goto(`${cluster.url}/#/sensors?table=air`);
-      await expect(region(page, "Sensors to distrust")).toContainText("school");
-      const list = (await region(page, "Sensors to distrust").boundingBox())!;
+      await expect(region(page, "Sensors")).toContainText("Channels disagree");
+      const list = (await region(page, "Sensors").boundingBox())!;
       await save(page, "health", { clip: { x: 0, y: 0, width: 1280, height: list.y + list.height + 8 } });
 
       const text = "Volunteers run these sensors.";

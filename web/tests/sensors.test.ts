@@ -1,4 +1,4 @@
-// Tests the three tabs of the Sensors page against the views of a node.
+// Tests the list of sensors and their pages against the views of a node.
 
 import type { Page, Route } from "@playwright/test";
 import { Cluster } from "./cluster";
@@ -75,18 +75,26 @@ async function expectAccessibleOnPhone(page: Page) {
   await page.setViewportSize({ width: 1280, height: 720 });
 }
 
-test("the health tab names a silent sensor, and leads to the map and to an alert", async ({ page, open }) => {
+test("the list names a silent sensor, whose page leads to the map", async ({ page, open }) => {
   await open("sensors?table=agency");
   await expect(page.getByText("No problem was found")).toBeVisible();
 
   await select(page, "Table").selectOption("town");
-  const farm = region(page, "Sensors to distrust").getByRole("link", { name: /^farm.*Silent/ });
-  await expect(farm).toContainText(/Since \d{4}-\d\d-\d\d \d\d:\d\d/);
+  const farm = region(page, "Sensors").getByRole("link", { name: /^farm.*Silent/ });
+  await expect(farm).toContainText("30 h ago");
   await expectAccessibleOnPhone(page);
   await farm.click();
+  await expect(page).toHaveURL(/#\/sensors\?table=town&site=farm$/);
+  await expect(page.getByText("No reading has arrived for 30 hours")).toBeVisible();
+  // Its neighbours are the park, which read the same, and the school, which read 1 more.
+  const { raw } = PAIRS[30]!;
+  const [own, theirs] = [raw, raw + 0.5].map((value) => Number(value.toPrecision(3)));
+  await expect(region(page, "Readings")).toContainText(`${own} µg/m³Neighbours ${theirs} `);
+  await expectAccessibleOnPhone(page);
+  await page.getByRole("link", { name: "Show on the map" }).click();
   await expect(region(page, "farm")).toBeVisible();
 
-  await page.goBack();
+  await open("sensors?table=town");
   await page.getByRole("link", { name: "Add an alert" }).click();
   await expect(select(page, "Table")).toHaveValue("town");
   await expect(select(page, "Fire when")).toHaveValue("health");
@@ -97,19 +105,22 @@ test("the health tab names a silent sensor, and leads to the map and to an alert
 
 test("a correction covers earlier readings of a site, and a move does not", async ({ page, open, cluster }) => {
   await open("sensors?table=town&tab=sites", { session: false });
-  const sites = region(page, "Sites").getByRole("rowheader");
+  const sites = region(page, "Sensors").getByRole("listitem").locator("strong");
   await expect(sites).toHaveText(["farm", PARK, "school"]);
-  await expect(button(page, /^Edit /)).toHaveCount(0);
+  await sites.last().click();
+  await expect(region(page, "Place and privacy")).toBeVisible();
+  await expect(page.getByRole("main").getByRole("button")).toHaveCount(0);
 
-  await open("sensors?table=town&tab=sites");
-  await page.getByRole("searchbox", { name: "Find a site" }).fill("SCH");
+  await open("sensors?table=town");
+  await page.getByRole("searchbox", { name: "Find a sensor" }).fill("SCH");
   await expect(sites).toHaveText(["school"]);
-  await button(page, "Edit school").click();
+  await sites.click();
+  await button(page, "Edit").click();
   await page.getByRole("dialog").getByLabel("Name").fill("St Mary's");
   await button(page, "Save").click();
-  await expect(sites).toHaveText(["St Mary's (school)"]);
+  await expect(page.getByRole("heading", { name: "St Mary's (school)" })).toBeVisible();
 
-  await button(page, "Edit St Mary's (school)").click();
+  await button(page, "Edit").click();
   await page.getByLabel("Latitude").fill("38.5");
   await select(page, "Status").selectOption("indoor");
   await button(page, "Move or change at a date").click();
@@ -120,7 +131,7 @@ test("a correction covers earlier readings of a site, and a move does not", asyn
   );
   await expectAccessibleOnPhone(page);
   await button(page, "Save").click();
-  await expect(region(page, "Sites").getByRole("row").last()).toContainText(/Indoor38\.5°, -121\.76°/);
+  await expect(region(page, "Place and privacy")).toContainText(/IndoorPosition38\.5°, -121\.76°/);
   await expectAccessibleOnPhone(page);
 
   const places = `SELECT DISTINCT site_name, latitude, site_status FROM town_checked
@@ -128,7 +139,7 @@ test("a correction covers earlier readings of a site, and a move does not", asyn
   expect(await query(cluster, places)).toContain("site_status\nSt Mary's,38.55,outdoor\nSt Mary's,38.5,indoor\n");
 });
 
-test("the calibration tab fits the nearest monitor, and stores the line", async ({ page, open, cluster }) => {
+test("a calibration fits the nearest monitor, and stores the line", async ({ page, open, cluster }) => {
   const mean = (term: (pair: (typeof PAIRS)[number]) => number) => PAIRS.reduce((sum, it) => sum + term(it), 0) / HOURS;
   const x = mean(({ raw }) => raw);
   const y = mean(({ reference }) => reference);
@@ -142,8 +153,7 @@ test("the calibration tab fits the nearest monitor, and stores the line", async 
   };
   const cells = (name: string) => page.getByRole("row", { name: new RegExp(`^${name} `) }).getByRole("cell");
 
-  await open("sensors?table=town&tab=calibration");
-  await select(page, "Site").selectOption(PARK);
+  await open(`sensors?table=town&tab=calibration&site=${PARK}`);
   await expect(select(page, "Reference")).toHaveValue("near");
   // A degree of latitude is 111 km.
   await expect(select(page, "Reference").getByRole("option")).toHaveText(["near, 0.1 km", "far, 2.2 km"]);
@@ -185,11 +195,17 @@ test("a reference with every second hour is drawn", async ({ page, open }) => {
   await expect.poll(async () => columnsOf((await pixels(canvas, color)).filter(({ y }) => y > box.y + 24))).toBe(33);
 });
 
+test("an archive is not called sound", async ({ page, open, cluster }) => {
+  await cluster.importCsv("old", ["time,pm25", "2024-06-01T00:00Z,4"]);
+  await run(cluster, "table declare old --value pm25");
+  await open("sensors?table=old");
+  await expect(region(page, "Sensors")).toContainText(/Not examined: no reading is recent.*oldNot examined/);
+});
+
 test("times are in the time zone of the sites, and say so", async ({ page, open }) => {
-  await open("sensors?table=town&tab=sites");
-  await expect(page.getByRole("row", { name: new RegExp(PARK) })).toContainText(
-    new RegExp(`${atSites(LAST_MS)} P[SD]T`),
-  );
+  await open(`sensors?table=town&site=${PARK}`);
+  await expect(region(page, "History")).toContainText(new RegExp(`${atSites(PAIRS.at(-1)!.ms)} P[SD]T`));
+  await page.getByRole("link", { name: "Engine" }).click();
   await page.getByRole("link", { name: "Queries" }).click();
   await expect(page.locator("time").first()).toHaveText(/^\d\d:\d\d:\d\d P[SD]T$/);
 
@@ -208,11 +224,10 @@ test("a statement waits for the time zone of the sites, and a link does not save
   page,
   cluster,
 }) => {
-  const held = new Promise<Route>((resolve) => page.route("**/api/v1/query?*format=json*", resolve, { times: 1 }));
+  const held = new Promise<Route>((resolve) => page.route("**/api/v1/time-zone/*", resolve, { times: 1 }));
   const statement = "SELECT TIMESTAMPTZ '2020-12-30 06:49Z' AS utc";
   await page.goto(`${cluster.url}/#/sql`);
   const lookup = await held;
-  expect(lookup.request().postData()).toContain("hours =>");
   await runSql(page, statement);
   await expect(page.getByText("Finding the time zone of the sites")).toBeVisible();
   await button(page, "Cancel").click();
@@ -225,7 +240,7 @@ test("a statement waits for the time zone of the sites, and a link does not save
   await expect(select(page, "Time zone")).toHaveValue("UTC");
   await button(page, "Run").click();
   await expect(page.getByRole("cell")).toHaveText(["2020-12-30 06:49:00Z"]);
-  await page.getByRole("link", { name: "Sensors" }).click();
+  await page.getByRole("link", { name: "Settings" }).click();
   await page.reload();
   await expect(select(page, "Time zone")).toHaveValue("");
 });

@@ -1,7 +1,7 @@
 // Tests declaring a table on the Tables page, and publishing it.
 
 import { Cluster } from "./cluster";
-import { button, expect, test } from "./fixtures";
+import { button, expect, select, test } from "./fixtures";
 
 test("declares a table as suggested, publishes it, accepts a new site and stops", ({ page, allowedErrors }, info) =>
   Cluster.runSingleNode(async (cluster) => {
@@ -13,11 +13,16 @@ test("declares a table as suggested, publishes it, accepts a new site and stops"
     const dialog = page.getByRole("dialog");
 
     // A guessed unit of a gas could be wrong by a factor of 1,000.
-    allowedErrors.push(/status of 400/);
     await page.goto(`${cluster.url}/#/tables?table=gas`);
     await button(page, "Declare").click();
-    await expect(dialog).toContainText("replace UNIT in: overlay table declare gas --value o3=OZONE:UNIT");
-    await button(dialog, "Cancel").click();
+    await expect(select(page, "o3 (OZONE)")).toHaveValue("");
+    await expect(button(dialog, "Declare")).toBeDisabled();
+    await select(page, "o3 (OZONE)").selectOption("PPB");
+    await button(dialog, "Declare").click();
+    await expect(page.getByRole("link", { name: "gas_hourly" })).toBeVisible();
+    expect(await cluster.overlay("sql", "-q", "SELECT parameter, value, unit FROM gas_hourly")).toContain(
+      "OZONE,40.0,PPB",
+    );
 
     await page.goto(`${cluster.url}/#/tables?table=air`);
     await expect(page.getByRole("region", { name: "air", exact: true })).toBeVisible();
@@ -42,7 +47,7 @@ test("declares a table as suggested, publishes it, accepts a new site and stops"
     });
 
     for (const site of ["home", "shed"]) await cluster.overlay("site", "air", site, "--add", "--position", "35,139");
-    await page.goto(`${cluster.url}/#/sensors?table=air&tab=sites`);
+    await page.goto(`${cluster.url}/#/sensors?table=air`);
     await expect(page.getByText("Not public yet: 2 new sites.")).toBeVisible();
     await page.screenshot({ path: info.outputPath("waiting.png") });
     await button(page, "Review").click();

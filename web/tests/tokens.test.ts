@@ -40,7 +40,7 @@ test("a token for a view lists, queries and charts only that view", ({ page }) =
         if (isSignedIn && !response.ok()) failed.push(response.url());
       });
       await button(page, "Sign in").click();
-      await expect(page.getByRole("navigation", { name: "Pages" }).getByRole("link")).toHaveText(["SQL", "Air"]);
+      await expect(page.getByRole("navigation", { name: "Pages" }).getByRole("link")).toHaveText(["SQL", "Map"]);
       await expect(page.locator(".table-name")).toHaveText(["own"]);
       await runSql(page, "SELECT sensor, total FROM own");
       await expect(page.getByRole("status").filter({ hasText: "1 row ·" })).toBeVisible();

@@ -28,9 +28,9 @@ test("tour", async ({ page }) => {
   }
 
   await open("sensors?table=air");
-  await waitFor(region(page, "Sensors to distrust"));
-  await open("sensors?table=air&tab=sites");
-  await waitFor(region(page, "Sites"));
+  await waitFor(region(page, "Sensors").getByText(/attention|No problem|Not examined:/));
+  await open("sensors?table=air&site=s001");
+  await waitFor(page.getByRole("img", { name: /its neighbours/ }));
   await open("sensors?table=air&tab=calibration&site=s001&reference_table=air&reference=s002");
   await waitFor(region(page, "Hourly pairs"));
 });

@@ -9,14 +9,14 @@ import { join } from "node:path";
 import { text } from "node:stream/consumers";
 import type { Network } from "../src/public/api";
 import { Cluster } from "./cluster";
-import { button, download, expect, region, select, seriousViolations, test, watchForErrors } from "./fixtures";
+import { button, download, expect, region, select, test, violations, watchForErrors } from "./fixtures";
 
-const PHONE = { viewport: { width: 375, height: 740 }, isMobile: true, hasTouch: true };
+const PHONE = { viewport: { width: 390, height: 750 }, isMobile: true, hasTouch: true };
 const NOT_SIGNED_IN = /status of 401/;
 const PORCH = { latitude: 38.555, longitude: -121.745 };
 
 // The browser does not know the node's certificate authority.
-test.use({ ignoreHTTPSErrors: true });
+test.use({ ignoreHTTPSErrors: true, viewport: { width: 1366, height: 800 }, permissions: ["clipboard-read"] });
 
 test("two volunteers run a network without a terminal", ({ page: owner, browser, allowedErrors }) =>
   Cluster.runInitialized(async (cluster) => {
@@ -24,7 +24,9 @@ test("two volunteers run a network without a terminal", ({ page: owner, browser,
     allowedErrors.push(NOT_SIGNED_IN);
     const messages: string[] = [];
     const chat = createServer(async (request, response) => {
-      messages.push(JSON.parse(await text(request)).text);
+      // It also stands for AirNow, which has no files.
+      if (request.method === "GET") response.statusCode = 404;
+      messages.push(request.method === "GET" ? request.url! : JSON.parse(await text(request)).text);
       response.end();
     });
     await once(chat.listen(0, "127.0.0.1").unref(), "listening");
@@ -46,6 +48,8 @@ test("two volunteers run a network without a terminal", ({ page: owner, browser,
     await editAlert(caretaker, messages);
     await calibrate(caretaker, cluster);
     await getReport(caretaker);
+    await addHistory(owner, cluster);
+    await addMonitors(owner, webhook, messages);
 
     await go(owner, "Settings");
     await button(owner, "Remove María López").click();
@@ -66,19 +70,22 @@ async function accept(page: Page, link: string, role: string) {
 
 /** In the simulation, the second sensor has a failed channel, and the third falls silent. */
 async function connectSensors(page: Page, cluster: Cluster) {
-  await go(page, "Sensors", "Devices");
+  await expect(page.getByRole("heading", { level: 1 })).toHaveText("Sensors");
   let settings = "";
   for (const name of ["Elm Street", "St Mary's School", "Müller's farm"]) {
-    await button(page, "Add a device").click();
+    await button(page, "Add a sensor").click();
     await select(page, "Kind").selectOption("PurpleAir");
     await page.getByLabel("Name", { exact: true }).fill(name);
     await expect(page.getByRole("dialog")).not.toContainText(/broker|Latitude/);
     await submit(page, "Add");
-    settings += `${await region(page, `Settings for ${name}`).locator("pre").first().innerText()}\n`;
+    await button(region(page, `Settings for ${name}`), "Copy").click();
+    const address = await page.evaluate(() => navigator.clipboard.readText());
+    expect(address).toMatch(/^http:\S+\/device\/ovl_\w+$/);
+    settings += `${address}\n`;
   }
   await cluster.simulateDevices(settings);
   await expect(page.getByText("Received a reading")).toBeVisible();
-  await expect(button(page, "Remove Elm Street")).toBeVisible();
+  await expect(sensor(page, "Elm Street")).toBeVisible();
   await inspect(page, "devices");
 }
 
@@ -115,7 +122,6 @@ async function publish(owner: Page, caretaker: Page, url: string) {
   await button(owner, "Publish").click();
   await expect(button(owner, "Unpublish")).toBeVisible();
   await inspect(owner, "page");
-  expect(await seriousViolations(owner)).toEqual([]);
   const before: Network = await (await visit()).json();
 
   await go(caretaker, "Publish");
@@ -134,29 +140,46 @@ async function publish(owner: Page, caretaker: Page, url: string) {
 
 async function remedyFaults(page: Page, cluster: Cluster) {
   await go(page, "Sensors");
-  const problems = region(page, "Sensors to distrust").getByRole("listitem");
-  await expect(problems).toHaveCount(2);
-  await inspect(page, "health");
-  await button(problems.filter({ hasText: "St Mary's School" }), "Use channel A").click();
+  await expect(region(page, "Sensors")).toContainText("2 of 3 need attention");
+  await inspect(page, "sensors");
+  await sensor(page, "Müller's farm").filter({ hasText: "Silent" }).click();
+  await button(page, "Retire").click();
+  await submit(page, "Retire");
+
+  await go(page, "Sensors");
+  await sensor(page, "St Mary's School").filter({ hasText: "Channels disagree" }).click();
+  await expect(page.getByRole("img", { name: /its neighbours/ })).toBeVisible();
+  await expect(page.getByRole("main")).toContainText("Channels disagree");
+  await inspect(page, "sensor");
+  await button(page, "Choose a channel").click();
+  await button(page, "Channel B").click();
+  await submit(page, "Use channel B");
+  await button(page, "Undo").click();
+  await submit(page, "Undo");
+  await expect(button(page, "Undo")).toHaveCount(0);
+  await button(page, "Choose a channel").click();
+  await expect(page.getByRole("dialog")).toContainText(/Neighbours[\d.]+ µg\/m³Channel A is closer/);
   await inspect(page, "channel");
   await submit(page, "Use channel A");
-  await button(problems.filter({ hasText: "Müller's farm" }), "Retire").click();
-  await submit(page, "Retire");
+  await expect(page.getByText("channel B failed")).toBeVisible();
+  await go(page, "Sensors");
   await expect(page.getByText("No problem was found")).toBeVisible();
 
-  await button(page, "Sites").click();
-  await button(page, /^Note a repair of St Mary's/).click();
+  await sensor(page, "St Mary's School").click();
+  await expect(button(page, "Undo")).toBeVisible();
+  await button(page, "Note a repair").click();
   await page.getByLabel("What was done").fill("Removed a spider");
   await expect(page.getByLabel("Stop excluding readings")).toBeChecked();
   await inspect(page, "repair");
   await submit(page, "Save");
+  await expect(region(page, "History")).toContainText("Removed a spider");
   const ended = await cluster.overlay("sql", "SELECT channel, reason FROM air_flags WHERE to_utc <= now() ORDER BY 1");
   expect(ended).toMatch(/pm10_b.*pm25_atm_b.*Removed a spider/s);
 }
 
 async function placeSensor(page: Page) {
-  await button(page, "Devices").click();
-  await button(page, "Add a device").click();
+  await go(page, "Sensors");
+  await button(page, "Add a sensor").click();
   await select(page, "Kind").selectOption("AirGradient");
   await page.getByLabel("Name", { exact: true }).fill("elm street");
   await button(page, "Add").click();
@@ -172,9 +195,61 @@ async function placeSensor(page: Page) {
   await inspect(page, "pin");
   await submit(page, "Add");
   await inspect(page, "devices");
-  await button(page, "Sites").click();
-  await expect(page.getByRole("row", { name: "12 Oak Lane" })).toContainText(`${north}°`);
-  await inspect(page, "sites");
+  await sensor(page, "12 Oak Lane").click();
+  await expect(region(page, "Place and privacy")).toContainText(`${north}°`);
+  await inspect(page, "new-sensor");
+}
+
+async function addHistory(page: Page, cluster: Cluster) {
+  await go(page, "Sensors");
+  await sensor(page, "Müller's farm").click();
+  await button(page, "Edit").click();
+  await select(page, "Status").selectOption("outdoor");
+  await submit(page, "Save");
+  await button(page, "Make private").click();
+  await submit(page, "Make private");
+  await expect(region(page, "Place and privacy")).toContainText("StatusPrivate");
+
+  const choose = (name: string, lines: string[]) =>
+    page
+      .getByLabel("Files of this")
+      .setInputFiles({ name, mimeType: "text/csv", buffer: Buffer.from(`${lines.join("\n")}\n`) });
+  await button(page, "Add history").click();
+  await choose("both.csv", ["time,sensor,pm25_atm_a", "2024-05-01 12:00,a,7", "2024-05-01 12:00,b,8"]);
+  await expect(page.getByRole("dialog").getByRole("alert")).toContainText("several sensors");
+  const hours = [0, 1, 2].map((hour) => `2024-06-01T1${hour}:00:00Z,50,9,9.2`);
+  await choose("100001 60-Minute Average.csv", ["time_stamp,humidity,pm2.5_atm_a,pm2.5_atm_b", ...hours]);
+  await expect(page.getByRole("dialog")).toContainText("9 readings");
+  await inspect(page, "history");
+  await submit(page, "Add");
+  await expect(region(page, "History")).toContainText("First reading 2024-06-01 03:00:00 PDT");
+
+  await button(page, "Add history").click();
+  await choose("own.csv", ["time,pm25_atm_a,pm25_atm_b", "2024-05-01 12:00,7,8"]);
+  await submit(page, "Add");
+  await expect(region(page, "History")).toContainText("First reading 2024-05-01 12:00:00 PDT");
+  const past = `SELECT site_id, listing FROM air_site_states WHERE first_utc < '2025-01-01'`;
+  expect(await cluster.overlay("sql", "-q", past)).toBe("site_id,listing\nmullers_farm,withdrawn\n");
+
+  await go(page, "Engine");
+  await expect(page.getByRole("link", { name: /^air_history / })).toBeVisible();
+  await expect(page.getByRole("link", { name: /_daily$/ })).toHaveText(["air_daily"]);
+}
+
+async function addMonitors(page: Page, base_url: string, requests: string[]) {
+  await page.route("**/api/v1/jobs/air", (route) => {
+    const monitors = route.request().postDataJSON()?.add_monitors;
+    return route.continue(monitors && { postData: { add_monitors: { ...monitors, base_url } } });
+  });
+  await go(page, "Sensors");
+  await button(page, "Add nearby monitors").click();
+  await inspect(page, "monitors");
+  await submit(page, "Add nearby monitors");
+  await expect(region(page, "Monitors")).toContainText("Import AirNow into air");
+  await expect.poll(() => requests).toContainEqual(expect.stringMatching(/Hourly.*\.dat$/));
+  await button(page, "Stop").click();
+  await submit(page, "Stop");
+  await expect(region(page, "Monitors")).not.toContainText("AirNow");
 }
 
 async function addAlert(page: Page, name: string, condition: string, destination: string) {
@@ -211,7 +286,9 @@ async function calibrate(page: Page, cluster: Cluster) {
   const columns = "--site site --value pm25 --latitude latitude --longitude longitude --interval 1h --checked";
   await cluster.overlay("table", "declare", "agency", ...columns.split(" "));
 
-  await go(page, "Sensors", "Calibration");
+  await go(page, "Sensors");
+  await sensor(page, "Elm Street").click();
+  await page.getByRole("link", { name: "Calibrate" }).click();
   await button(page, "Test and apply").click();
   await expect(page.getByRole("dialog")).toContainText("with this calibration");
   await inspect(page, "calibration");
@@ -233,8 +310,15 @@ async function getReport(page: Page) {
 }
 
 async function go(page: Page, name: string, tab?: string) {
-  await page.getByRole("navigation").getByRole("link", { name }).click();
+  const links = page.getByRole("navigation", { name: "Pages" }).getByRole("link");
+  await expect(links).toHaveText(["Map", "Sensors", "Alerts", "Publish", "Settings", "Engine"]);
+  await expect(links.last()).toBeInViewport({ ratio: 1 });
+  await links.filter({ hasText: name }).click();
   if (tab) await button(page, tab).click();
+}
+
+function sensor(page: Page, name: string) {
+  return region(page, "Sensors").getByRole("link", { name });
 }
 
 async function submit(page: Page, action: string) {
@@ -242,11 +326,12 @@ async function submit(page: Page, action: string) {
   await expect(page.getByRole("dialog")).toHaveText([]);
 }
 
-/** Checks that a step fits the screen and shows no command, and takes its picture. */
+/** Checks that a step fits the screen, is accessible and shows no command, and takes its picture. */
 async function inspect(page: Page, step: string) {
   const { width } = page.viewportSize()!;
   const directory = process.env.OVERLAY_SCREENSHOTS;
   if (directory) await page.screenshot({ path: join(directory, `${width}-${step}.png`) });
   expect.soft(await page.evaluate(() => document.documentElement.scrollWidth), step).toBe(width);
+  expect.soft(await violations(page), step).toEqual([]);
   expect.soft((await page.getByRole("main").innerText()).match(/.*(\boverlay | --)[a-z].*/g), step).toBeNull();
 }

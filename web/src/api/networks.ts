@@ -7,7 +7,9 @@ import type { Network, TableDescription } from "./types";
 
 /** Returns each network once, however many tables it has. */
 export function networksOf(tables: TableDescription[]): Network[] {
-  return tables.flatMap(({ name, network }) => (network?.name === name ? [network] : []));
+  // Until it has a table, a node lists an empty `observations` as the default of queries.
+  const real = tables.filter((table) => table.name !== "observations" || table.is_declared || rowsOf(table) > 0);
+  return real.flatMap(({ name, network }) => (network?.name === name ? [network] : []));
 }
 
 /** Counts the rows of a table or a network. The rows that sensors have just written are not counted yet. */

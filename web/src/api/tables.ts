@@ -1,10 +1,12 @@
-// Loads the schemas of the tables and views.
+// Loads the schemas of the tables and views, and uploads files.
 
 import { signal as createSignal } from "@preact/signals";
+import { bytes } from "../lib/format";
 import { useRequest, type Loaded } from "../lib/hooks";
 import { tablesVersion } from "./cluster";
-import { getJson } from "./http";
-import type { TableDescription } from "./types";
+import { ApiError, getJson, postJson, type RequestOptions } from "./http";
+import { rules } from "./rules";
+import type { TableDescription, UploadReport } from "./types";
 
 const reloads = createSignal(0);
 
@@ -25,4 +27,21 @@ export function builtInViews(tables: TableDescription[], table: string): TableDe
   return ["sites", "hourly", "checked", "daily", "annual", "current", "health"].flatMap((suffix) =>
     tables.filter((view) => view.name === `${table}_${suffix}` && isBuiltIn(view)),
   );
+}
+
+/** Returns the views to list below a table. A table that was added to a network has none, since those include it. */
+export function listedViews(tables: TableDescription[], table: string): TableDescription[] {
+  const isAdded = tables.some(({ network }) => network?.added.includes(table));
+  return isAdded ? [] : builtInViews(tables, table);
+}
+
+/** Imports a file, or only reads it if `params` have `dry_run`. */
+export async function upload(table: string, file: File, params: RequestOptions["params"], signal?: AbortSignal) {
+  if (file.size > rules.upload_bytes_max) {
+    throw new ApiError(
+      `The file has ${bytes(file.size)}, but the limit is ${bytes(rules.upload_bytes_max)}. Use overlay import.`,
+    );
+  }
+  const options = { params: { ...params, file_name: file.name }, body: file, signal };
+  return postJson<UploadReport>(`tables/${encodeURIComponent(table)}`, options);
 }

@@ -2,19 +2,15 @@
 // or else the browser's.
 
 import { computed, signal } from "@preact/signals";
-import { sum } from "../lib/format";
 import { useRequest } from "../lib/hooks";
 import { route } from "../lib/router";
-import { identifier } from "../lib/sql";
 import { stored } from "../lib/stored";
 import { isTimeZone, wallClock, zoneAbbreviation } from "../lib/time";
 import { snapshot } from "./cluster";
-import { getJson, postJson } from "./http";
-import { networksOf, rowsOf, versionOf } from "./networks";
+import { getJson } from "./http";
+import { networksOf, read, rowsOf, versionOf } from "./networks";
 import type { TableDescription } from "./types";
 
-/** The period, in hours, whose reporting sites determine the zone. If it has no readings, all sites are used. */
-const RECENT_HOURS = 24;
 const REMEMBERED_MS = 3_600_000;
 const REMEMBERED_TABLES_MAX = 20;
 
@@ -97,13 +93,8 @@ async function findTimeZone(wanted: string): Promise<string> {
 async function lookUp(table: string, version: string): Promise<string> {
   lookupCount.value++;
   try {
-    const sites = identifier(`${table}_site_states`);
-    // Without a period, the view reads the whole table.
-    let zones = await countSites(`${sites}(hours => ${RECENT_HOURS})`);
-    if (zones.length === 0) zones = await countSites(`${sites}(skip_lost => true)`);
-    if (zones.length === 0) return "";
-    const total = sum(zones, ({ sites }) => sites);
-    const most = zones.find(({ sites }) => 2 * sites > total)?.time_zone;
+    const most = await read<string | null>("time-zone", table, {});
+    if (most === null) return "";
     const timeZone = most && isTimeZone(most) ? most : "";
     const others = remembered.value.filter((entry) => entry.table !== table);
     remembered.value = [{ table, version, timeZone, time_ms: Date.now() }, ...others].slice(0, REMEMBERED_TABLES_MAX);
@@ -112,11 +103,4 @@ async function lookUp(table: string, version: string): Promise<string> {
     lookups.delete(table);
     lookupCount.value--;
   }
-}
-
-function countSites(view: string): Promise<{ time_zone: string | null; sites: number }[]> {
-  // The views give UTC to a site of which neither the position nor the time zone is known.
-  const body = `SELECT time_zone, count(*) FILTER (WHERE latitude IS NOT NULL OR time_zone <> 'UTC') AS sites
-    FROM ${view} GROUP BY 1`;
-  return postJson("query", { params: { format: "json", client: "console" }, body });
 }

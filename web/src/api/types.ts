@@ -175,6 +175,8 @@ export interface Network {
   supporting_tables: string[];
   /** Changes when the meaning of a column does. */
   layout_version: string;
+  /** The column of site IDs in its first table. */
+  site_column: string | null;
   /** Whether some table is known not to be an agency's, and whether some may be. */
   has_sensors: boolean;
   may_have_monitors: boolean;

@@ -5,11 +5,13 @@ import {
   Activity,
   Bell,
   Copyright,
+  Cpu,
   Database,
   Globe,
   Inbox,
   Lock,
   LogOut,
+  Map as MapIcon,
   Moon,
   Network,
   RadioTower,
@@ -19,8 +21,9 @@ import {
   ShieldCheck,
   SquareTerminal,
   Sun,
-  Wind,
+  type LucideIcon,
 } from "lucide-preact";
+import type { ComponentType } from "preact";
 import { useEffect, useErrorBoundary } from "preact/hooks";
 import { hasSnapshot, isSingleNode, snapshot, streamError } from "../api/cluster";
 import { hasAccessToken, isForbidden, isOperator, isRestricted, isUnauthenticated, role } from "../api/http";
@@ -42,35 +45,44 @@ import { Problems } from "./Problems";
 import { SignIn, signOut } from "./SignIn";
 import "./shell.css";
 
-const PAGES = [
-  { title: "Cluster", icon: Network, load: async () => ClusterPage },
-  { title: "Queries", icon: Activity, load: async () => (await import("../pages/queries/QueriesPage")).QueriesPage },
-  { title: "Fairness", icon: Scale, load: async () => (await import("../pages/fairness/FairnessPage")).FairnessPage },
-  { title: "SQL", icon: SquareTerminal, load: async () => (await import("../pages/sql/SqlPage")).SqlPage },
-  { title: "Tables", icon: Database, load: async () => (await import("../pages/tables/TablesPage")).TablesPage },
-  { title: "Air", icon: Wind, load: async () => (await import("../pages/air/AirPage")).AirPage },
-  { title: "Sensors", icon: RadioTower, load: async () => (await import("../pages/sensors/SensorsPage")).SensorsPage },
-  { title: "Alerts", icon: Bell, load: async () => (await import("../pages/alerts/AlertsPage")).AlertsPage },
-  { title: "Publish", icon: Globe, load: async () => (await import("../pages/publish/PublishPage")).PublishPage },
-  { title: "Writes", icon: Inbox, load: async () => (await import("../pages/writes/WritesPage")).WritesPage },
-  {
-    title: "Settings",
-    icon: Settings,
-    load: async () => (await import("../pages/settings/SettingsPage")).SettingsPage,
-  },
-].map((page) => ({ ...page, name: page.title.toLowerCase() }));
-
-/** A single node lists its data first, and omits the pages that compare nodes and teams. Links to them still work. */
-const SINGLE_NODE_PAGES = [
-  ...PAGES.filter(({ name }) => !["cluster", "fairness", "queries"].includes(name)),
-  ...PAGES.filter(({ name }) => name === "queries"),
+/** The pages of an air-quality network. Each has a tab. */
+const NETWORK_PAGES = [
+  page("Map", MapIcon, async () => (await import("../pages/air/AirPage")).AirPage, "air"),
+  page("Sensors", RadioTower, async () => (await import("../pages/sensors/SensorsPage")).SensorsPage),
+  page("Alerts", Bell, async () => (await import("../pages/alerts/AlertsPage")).AlertsPage),
+  page("Publish", Globe, async () => (await import("../pages/publish/PublishPage")).PublishPage),
+  page("Settings", Settings, async () => (await import("../pages/settings/SettingsPage")).SettingsPage),
 ];
 
+/** The pages of the engine, which share one tab. */
+const ENGINE_PAGES = [
+  page("Cluster", Network, async () => ClusterPage),
+  page("Queries", Activity, async () => (await import("../pages/queries/QueriesPage")).QueriesPage),
+  page("Fairness", Scale, async () => (await import("../pages/fairness/FairnessPage")).FairnessPage),
+  page("SQL", SquareTerminal, async () => (await import("../pages/sql/SqlPage")).SqlPage),
+  page("Tables", Database, async () => (await import("../pages/tables/TablesPage")).TablesPage),
+  page("Writes", Inbox, async () => (await import("../pages/writes/WritesPage")).WritesPage),
+];
+const PAGES = [...ENGINE_PAGES, ...NETWORK_PAGES];
+
+/** A single node lists its data first, and omits the pages that compare nodes and teams. Links to them still work. */
+const SINGLE_NODE_PAGES = pagesNamed("tables", "sql", "queries", "writes");
+
 /** A token that is restricted to some tables can use only the pages that query them. */
-const RESTRICTED_PAGES = PAGES.filter(({ name }) => ["sql", "air"].includes(name));
+const RESTRICTED_PAGES = pagesNamed("sql", "air");
+
+type PageEntry = ReturnType<typeof page>;
+
+function page(title: string, icon: LucideIcon, load: () => Promise<ComponentType>, name = title.toLowerCase()) {
+  return { title, icon, load, name };
+}
+
+function pagesNamed(...names: string[]): PageEntry[] {
+  return names.map((name) => PAGES.find((page) => page.name === name)!);
+}
 
 /**
- * The pages that take the time zone from the largest table. Air and Sensors take it from the table that they show.
+ * The pages that take the time zone from the largest table. Map and Sensors take it from the table that they show.
  * Cluster and Fairness keep the last one, so that they add no query to those that they measure.
  */
 const PAGES_WITH_DEFAULT_SITES = ["sql", "tables", "alerts", "writes", "queries", "settings"];
@@ -85,7 +97,11 @@ export function App() {
   const current = isHome ? undefined : pages.find((page) => page.name === (route.value.page || pages[0]!.name));
   const invitation = /^#invitation=(\w*)/.exec(location.hash)?.[1];
   const title = invitation ? "Invitation" : (current?.title ?? (isHome ? "Loading" : "Page not found"));
-  const links = !hasSnapshot.value ? [] : isSingleNode.value ? SINGLE_NODE_PAGES : pages;
+  const enginePages = isSingleNode.value ? SINGLE_NODE_PAGES : ENGINE_PAGES;
+  const engine = { ...enginePages[0]!, title: "Engine", icon: Cpu };
+  const isEngine = !isRestricted.value && !!current && ENGINE_PAGES.includes(current);
+  let tabs = isSingleNode.value ? [...NETWORK_PAGES, engine] : [engine, ...NETWORK_PAGES];
+  if (isRestricted.value) tabs = RESTRICTED_PAGES;
   useEffect(() => void (document.title = `${title} · Overlay`), [title]);
   return (
     <>
@@ -94,16 +110,10 @@ export function App() {
           <img src={logo} alt="" width={26} height={26} />
           Overlay
         </a>
-        <nav aria-label="Pages">
-          {links.map(({ name, title, icon: Icon }) => (
-            <a key={name} href={href(name)} aria-current={name === current?.name ? "page" : undefined}>
-              <Icon />
-              {title}
-            </a>
-          ))}
-        </nav>
+        {hasSnapshot.value && <Links label="Pages" pages={tabs} current={isEngine ? engine : current} />}
         <SessionState />
       </header>
+      {hasSnapshot.value && isEngine && <Links label="Engine" pages={enginePages} current={current} />}
       <main>
         <h1 class="visually-hidden">{title}</h1>
         {!needsSignIn.value && <ConnectionNotice />}
@@ -128,7 +138,20 @@ export function App() {
   );
 }
 
-function Page({ page }: { page: (typeof PAGES)[number] }) {
+function Links({ label, pages, current }: { label: string; pages: PageEntry[]; current?: PageEntry }) {
+  return (
+    <nav aria-label={label}>
+      {pages.map((page) => (
+        <a key={page.title} href={href(page.name)} aria-current={page === current ? "page" : undefined}>
+          <page.icon />
+          {page.title}
+        </a>
+      ))}
+    </nav>
+  );
+}
+
+function Page({ page }: { page: PageEntry }) {
   const { data: Content, error: loadError } = useRequest(
     page.name,
     async () => (await Promise.all([page.load(), loadRules()]))[0],

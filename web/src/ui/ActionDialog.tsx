@@ -1,7 +1,7 @@
 // Asks before an action that changes something, and stays open with the error if the action fails.
 
 import type { ComponentChildren } from "preact";
-import { useEffect, useRef } from "preact/hooks";
+import { useEffect, useRef, useState } from "preact/hooks";
 import { Card } from "./content";
 import { Button } from "./controls";
 import { FormError, useSubmit } from "./form";
@@ -54,5 +54,42 @@ export function ActionDialog({ title, action, kind, disabled, onSubmit, onClose,
         </Card>
       </form>
     </dialog>
+  );
+}
+
+interface ActionButtonProps {
+  action: string;
+  kind?: "danger";
+  run: () => Promise<unknown>;
+  onDone: () => void;
+  /** Explains the effect. */
+  children: ComponentChildren;
+}
+
+/** A button that asks before it runs its action. */
+export function ActionButton({ action, kind, run, onDone, children }: ActionButtonProps) {
+  const [isOpen, setOpen] = useState(false);
+  async function submit() {
+    await run();
+    onDone();
+    return "Saved the change.";
+  }
+  return (
+    <>
+      <Button kind={kind} onClick={() => setOpen(true)}>
+        {action}
+      </Button>
+      {isOpen && (
+        <ActionDialog
+          title={`${action}?`}
+          action={action}
+          kind={kind ?? "primary"}
+          onSubmit={submit}
+          onClose={() => setOpen(false)}
+        >
+          <div class="stack">{children}</div>
+        </ActionDialog>
+      )}
+    </>
   );
 }

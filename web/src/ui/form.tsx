@@ -1,10 +1,12 @@
 // The text fields, optional parts and errors of forms.
 
+import { Copy } from "lucide-preact";
 import type { ComponentChildren } from "preact";
 import { useEffect, useRef, useState } from "preact/hooks";
 import type { ApiError } from "../api/http";
 import { sentence } from "../lib/format";
 import { Notice } from "./content";
+import { Button } from "./controls";
 import { report } from "./toast";
 
 /** Returns the handler and the state of a form. `action` returns the message to show after success. */
@@ -42,6 +44,28 @@ export function Input({ label, onChange, ...attributes }: InputProps) {
       <span>{label}</span>
       <Element {...attributes} onInput={(event: Event) => onChange((event.currentTarget as HTMLInputElement).value)} />
     </label>
+  );
+}
+
+/** Shows a text that is too long to type, with a button that copies it. */
+export function CopyField({ label, value }: { label: string; value: string }) {
+  const input = useRef<HTMLInputElement>(null);
+  async function copy() {
+    input.current!.select();
+    // Browsers have no `navigator.clipboard` on a page without TLS.
+    if (!document.execCommand("copy")) throw new Error("Copy the selected text yourself.");
+    return "Copied.";
+  }
+  return (
+    <div class="copy">
+      <label class="field">
+        <span>{label}</span>
+        <input ref={input} readOnly value={value} onFocus={() => input.current!.select()} />
+      </label>
+      <Button icon={Copy} onClick={() => report(copy)}>
+        Copy
+      </Button>
+    </div>
   );
 }
 

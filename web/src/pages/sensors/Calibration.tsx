@@ -1,49 +1,36 @@
-// Chooses a sensor, a reference and a period to compare.
+// Chooses a reference and a period with which to compare a sensor.
 
 import { ChartScatter } from "lucide-preact";
 import { read, versionOf } from "../../api/networks";
-import { select } from "../../api/select";
 import { timeZone } from "../../api/timeZone";
 import type { Network } from "../../api/types";
 import { viewDays } from "../../api/viewDays";
 import { count } from "../../lib/format";
 import { useRequest } from "../../lib/hooks";
 import { route, setParams } from "../../lib/router";
-import { identifier, literal } from "../../lib/sql";
 import { DAY_MS, dateTime, wallClock } from "../../lib/time";
-import { Empty, Pending, Scroll } from "../../ui/content";
+import { Empty, Pending } from "../../ui/content";
 import { Select } from "../../ui/controls";
 import { Comparison, StoredCalibrations } from "./Comparison";
 import type { Candidate, Choice, Pairs, Stored } from "./pairs";
-import { loadSites, siteLabel, type Site } from "./sites";
+import { siteLabel, type Site } from "./sites";
 
 interface CalibrationProps {
   network: Network;
   networks: Network[];
+  site: Site;
+  parameter: string;
+  /** The number of the site's readings, of all parameters. */
+  readings: number;
 }
 
-export function Calibration(props: CalibrationProps) {
-  const request = useRequest(props.network.name, (signal) => loadSites(props.network.name, signal));
-  if (!request.data) return <Pending request={request} what="the sites" />;
-  const sites = request.data.filter(({ parameters }) => parameters.length > 0);
-  if (sites.length === 0) return <Empty icon={ChartScatter} title="The table has no readings yet" />;
-  return <Chooser {...props} sites={sites} />;
-}
-
-function Chooser({ network, networks, sites }: CalibrationProps & { sites: Site[] }) {
+export function Calibration({ network, networks, site, parameter, readings }: CalibrationProps) {
   const { params } = route.value;
   const table = network.name;
-  const site = sites.find(({ site_id }) => site_id === params.site) ?? sites[0]!;
-  const parameter =
-    [params.parameter, "PM2.5"].find((name) => site.parameters.includes(name ?? "")) ?? site.parameters[0]!;
   const to = validDay(params.to);
   const { site_id } = site;
-  const readings = useRequest(site_id, (signal) => countReadings(table, site_id, signal));
   const lastSeen_ms = Date.parse(site.last_seen ?? "");
-  const daysMax = viewDays(
-    (readings.data ?? 0) / site.parameters.length,
-    lastSeen_ms - Date.parse(site.first_utc ?? ""),
-  );
+  const daysMax = viewDays(readings / site.parameters.length, lastSeen_ms - Date.parse(site.first_utc ?? ""));
   const lastDay = Math.min(
     to ? Date.parse(to) : Infinity,
     wallClock(Math.min(lastSeen_ms, Date.now()), timeZone.value),
@@ -70,20 +57,20 @@ function Chooser({ network, networks, sites }: CalibrationProps & { sites: Site[
     reference_table: referenceTable,
     reference_site: known?.reference_site ?? undefined,
   };
-  const key = stored.data && readings.data !== undefined ? JSON.stringify(choice) : null;
+  const key = stored.data ? JSON.stringify(choice) : null;
   const pairs = useRequest(key, (signal) => read<Pairs>("comparison", table, choice, signal), version);
   const candidates = pairs.data?.candidates ?? [];
   const reference = pairs.data?.reference_site;
 
   let content;
-  const requests = [readings, stored, pairs];
+  const requests = [stored, pairs];
   const pending = requests.find(({ error }) => error) ?? requests.find(({ data }) => data === undefined);
   if (pending) {
     content = <Pending request={pending} what="the sensor and its reference" />;
   } else if (!pairs.data?.hours.length) {
     content = (
       <Empty icon={ChartScatter} title="The site has no usable hour">
-        Choose another period, or see the column <code>status</code> of <code>{table}_checked</code>.
+        Choose another period.
       </Empty>
     );
   } else if (!reference) {
@@ -108,15 +95,9 @@ function Chooser({ network, networks, sites }: CalibrationProps & { sites: Site[
     </label>
   );
   return (
-    <Scroll label="Calibration" class="stack grow">
+    <>
       <section class="card body" aria-label="Comparison">
         <div class="fields">
-          <Select
-            label="Site"
-            value={site.site_id}
-            options={sites.map((site) => [site.site_id, siteLabel(site)] as const)}
-            onChange={(site) => setParams({ site, ...noReference })}
-          />
           <Select
             label="Parameter"
             value={parameter}
@@ -146,14 +127,8 @@ function Chooser({ network, networks, sites }: CalibrationProps & { sites: Site[
       </section>
       {content}
       {stored.data && <StoredCalibrations rows={stored.data} />}
-    </Scroll>
+    </>
   );
-}
-
-/** Counts the readings of a site, of all parameters and including the flagged ones. */
-async function countReadings(table: string, site: string, signal: AbortSignal): Promise<number> {
-  const sql = `SELECT sum(readings + flagged) FROM ${identifier(`${table}_sites`)} WHERE site_id = ${literal(site)}`;
-  return (await select(sql, "UTC", signal, (row) => row.number(0)))[0]!;
 }
 
 function referenceOption(site: Candidate) {

@@ -25,7 +25,14 @@ export function Comparison({ table, choice, pairs }: ComparisonProps) {
   const unit = unitSymbol(pairs.unit, rules.unit_symbols);
   const [isApplying, setApplying] = useState(false);
   const options = useMemo(
-    () => ({ scatter: scatterOption(pairs, unit), time: timeOption(pairs.hours, unit, timeZone.value) }),
+    () => ({
+      scatter: scatterOption(pairs, unit),
+      time: timeOption(pairs.hours, unit, timeZone.value, [
+        ["Raw", "blue", "dotted", ({ raw }) => raw],
+        ["Reference", "text", "solid", ({ reference }) => reference],
+        ["Corrected", "orange", "dashed", ({ corrected }) => corrected],
+      ]),
+    }),
     [pairs, theme.value, timeZone.value],
   );
   if (!pairs.raw) {

@@ -1,133 +1,134 @@
-// Offers the remedies that fit a problem of a sensor.
+// Explains a problem of a sensor, and offers the remedies that fit it.
 
 import { useState } from "preact/hooks";
+import { mayAnnotate } from "../../api/http";
 import { change } from "../../api/networks";
+import { rules } from "../../api/rules";
 import { localTime } from "../../api/timeZone";
-import { href } from "../../lib/router";
-import { ActionDialog } from "../../ui/ActionDialog";
-import { Button } from "../../ui/controls";
-import { RepairDialog } from "./RepairDialog";
+import { capitalize, number } from "../../lib/format";
+import { useRequest } from "../../lib/hooks";
+import { unitSymbol } from "../../map/readings";
+import { ActionButton, ActionDialog } from "../../ui/ActionDialog";
+import { Figures, Notice, Pending } from "../../ui/content";
+import { Button, Segmented } from "../../ui/controls";
+import { loadWeek, stateOf, type Problem, type SiteProps } from "./sensors";
 import { retire } from "./sites";
 
-/** A row of `TABLE_health`. The parameter is empty if the problem is the whole site's. */
-export interface Problem {
-  site_id: string;
-  site_name: string;
-  parameter: string;
-  problem: string;
-  reason: string;
-  since_ms: number;
-  removesValues: boolean;
-  isPrivate: boolean;
-}
+type Props = SiteProps & { problem: Problem };
 
-interface Remedy {
-  action: string;
-  effect: string;
-  apply: () => Promise<unknown>;
-}
+export function Remedies(props: Props) {
+  const { network, site, problem, onChange } = props;
+  const [isChoosing, setChoosing] = useState(false);
+  const table = network.name;
+  const { site_id, parameter } = problem;
+  const from_utc = problem.since_utc ?? new Date().toISOString();
+  const since = localTime(Date.parse(from_utc));
+  const rule = { site_id, parameter, from_utc };
+  const remedy = (action: string, effect: string, run: () => Promise<unknown>) => (
+    <ActionButton {...{ action, run }} onDone={onChange}>
+      {effect}
+    </ActionButton>
+  );
+  const exclude = remedy(
+    "Exclude readings",
+    `The map, the alerts and the reports will ignore this sensor's ${parameter ?? "readings"} from ${since} until you note a repair. Nothing is deleted.`,
+    () => change("add-flag", table, { ...rule, reason: problem.problem }),
+  );
+  const confirm = remedy(
+    "Confirm readings",
+    `The readings from ${since} until now will count, although the neighbours contradict them.`,
+    () => change("add-flag", table, { ...rule, to_utc: new Date().toISOString(), action: "confirm" }),
+  );
+  const indoors = remedy(
+    "Mark as indoors",
+    `The sensor will count as indoors from ${since}. It leaves the public page, and raises no smoke alert.`,
+    () => change("edit-site", table, { site_id, status: "indoor", from: from_utc }),
+  );
+  const retirement = remedy(
+    "Retire",
+    "The sensor leaves the public page and the alerts. Its readings stay. To bring it back, edit its status.",
+    () => retire(table, site_id),
+  );
+  const channel = <Button onClick={() => setChoosing(true)}>Choose a channel</Button>;
 
-interface Advice {
-  /** The instructions for work at the sensor. */
-  visit: string;
-  remedies: Remedy[];
-  offersCalibration?: boolean;
-}
-
-export function Remedies({ table, problem, onChange }: { table: string; problem: Problem; onChange: () => void }) {
-  const [chosen, setChosen] = useState<Remedy | "repair">();
-  const { visit, remedies, offersCalibration } = advise(table, problem);
-  const name = problem.site_name || problem.site_id;
-  const onClose = () => setChosen(undefined);
-  async function apply(remedy: Remedy) {
-    await remedy.apply();
-    onChange();
-    return `Saved the change for ${name}.`;
-  }
-  const calibration = { table, tab: "calibration", site: problem.site_id, parameter: problem.parameter || undefined };
+  /** The work at the sensor, and the remedies in the console. */
+  const advice: Record<string, [string, ...unknown[]]> = {
+    silent: parameter ? ["Restart it, and check the cable of this part."] : ["Check its power and Wi-Fi.", retirement],
+    incomplete: ["Check its power supply and the strength of its Wi-Fi."],
+    "channels disagree": ["Clean its inlets.", channel],
+    "channels drift": ["Clean its inlets.", channel],
+    unconfirmed: ["Look for a source nearby, or a blocked inlet.", confirm, exclude],
+    "probably indoors": ["Ask its host where it is.", site.site_status !== "private" && indoors],
+    "unlike neighbours": ["Look for a source nearby or a blocked inlet, or calibrate it.", exclude],
+    "calibration worse": ["Calibrate it again with recent days."],
+  };
+  const [visit, ...remedies] = advice[problem.problem] ?? ["Restart and clean it, or replace it.", exclude, retirement];
   return (
-    <div class="remedies">
-      <p class="hint">{visit}</p>
-      <div class="row">
-        {remedies.map((remedy) => (
-          <Button key={remedy.action} onClick={() => setChosen(remedy)}>
-            {remedy.action}
-          </Button>
-        ))}
-        {offersCalibration && (
-          <a class="button" href={href("sensors", calibration)}>
-            Calibrate
-          </a>
-        )}
-        <Button onClick={() => setChosen("repair")}>Note a repair</Button>
-      </div>
-      {chosen === "repair" && <RepairDialog table={table} site={problem} onSave={onChange} onClose={onClose} />}
-      {chosen && chosen !== "repair" && (
-        <ActionDialog
-          title={`${name}: ${chosen.action}`}
-          action={chosen.action}
-          kind="primary"
-          onSubmit={() => apply(chosen)}
-          onClose={onClose}
-        >
-          <p>{problem.reason}</p>
-          <p>{chosen.effect}</p>
-        </ActionDialog>
-      )}
-    </div>
+    <Notice tone={stateOf(problem).tone}>
+      <p>
+        {capitalize(problem.reason)} <strong>{visit}</strong>
+      </p>
+      {mayAnnotate.value && <div class="row">{remedies}</div>}
+      {isChoosing && <ChannelDialog {...props} from_utc={from_utc} onClose={() => setChoosing(false)} />}
+    </Notice>
   );
 }
 
-function advise(table: string, { site_id, parameter, problem, since_ms, isPrivate }: Problem): Advice {
-  const from_ms = Number.isNaN(since_ms) ? Date.now() : since_ms;
-  const since = localTime(from_ms);
-  const rule = { site_id, parameter: parameter || undefined, from_utc: new Date(from_ms).toISOString() };
-  const channels = ["A", "B"].map((channel) => ({
-    action: `Use channel ${channel}`,
-    effect: `Channel ${channel} will count alone from ${since} until you note a repair. Choose it only if it agrees with the sensors nearby: a blocked channel reads low, and would hide smoke.`,
-    apply: () => change("use-channel", table, { ...rule, channel }),
-  }));
-  const exclude = {
-    action: "Exclude readings",
-    effect: `The map, the alerts and the reports will ignore this site's ${parameter || "readings"} from ${since} until you note a repair. Nothing is deleted.`,
-    apply: () => change("add-flag", table, { ...rule, reason: problem }),
-  };
-  const confirm = {
-    action: "Confirm readings",
-    effect: `The readings from ${since} until now will count, although the neighbours contradict them.`,
-    apply: () => change("add-flag", table, { ...rule, to_utc: new Date().toISOString(), action: "confirm" }),
-  };
-  const indoors = {
-    action: "Mark as indoors",
-    effect: `The site will count as indoors from ${since}. It leaves the public page, and raises no smoke alert.`,
-    apply: () => change("edit-site", table, { site_id, status: "indoor", from: rule.from_utc }),
-  };
-  const retirement = {
-    action: "Retire",
-    effect: `The site leaves this list, the public page and the alerts. Its readings stay. To bring it back, ${isPrivate ? "make it private again" : "change its status"} under Sites.`,
-    apply: () => retire(table, site_id),
-  };
-  switch (problem) {
-    case "silent":
-      if (parameter) return { visit: "Restart the sensor, and check the cable of this part.", remedies: [] };
-      return { visit: "Check its power and its Wi-Fi. If it is gone for good, retire it.", remedies: [retirement] };
-    case "incomplete":
-      return { visit: "Check its power supply and the strength of its Wi-Fi.", remedies: [] };
-    case "channels disagree":
-    case "channels drift":
-      return {
-        visit: "Clean its inlets. Until then, use the channel that agrees with the sensors nearby.",
-        remedies: channels,
-      };
-    case "unconfirmed":
-      return { visit: "Look for a source nearby, or a blocked inlet.", remedies: [confirm, exclude] };
-    case "probably indoors":
-      return { visit: "Ask its host where it is.", remedies: isPrivate ? [] : [indoors] };
-    case "unlike neighbours":
-      return { visit: "Look for a source nearby, or a blocked inlet.", remedies: [exclude], offersCalibration: true };
-    case "calibration worse":
-      return { visit: "Calibrate it again with recent days.", remedies: [], offersCalibration: true };
-    default:
-      return { visit: "Restart and clean the sensor, or replace it.", remedies: [exclude, retirement] };
+function ChannelDialog({ from_utc, onClose, ...props }: Props & { from_utc: string; onClose: () => void }) {
+  const { site_id, parameter } = props.problem;
+  const week = useRequest(parameter, (signal) => loadWeek(props, parameter!, signal));
+  const channels = week.data?.channels;
+  const [chosen, setChosen] = useState("");
+  const channel = chosen || (channels?.recommended ?? "");
+  const unit = unitSymbol(week.data?.hours.at(-1)?.unit ?? "", rules.unit_symbols);
+  const mean = (value?: number | null) => (typeof value === "number" ? `${number(value)} ${unit}` : "No value");
+  async function save() {
+    await change("use-channel", props.network.name, { site_id, parameter, channel, from_utc });
+    props.onChange();
+    return `Only channel ${channel} counts now.`;
   }
+  let recommendation = `Channel ${channels?.recommended} is closer to the neighbours, so it is recommended.`;
+  if (!channels?.recommended) {
+    const cause = channels?.neighbours
+      ? "Neither is clearly closer to the neighbours"
+      : "No neighbour can confirm either";
+    recommendation = `${cause}. Beware of the lower one: a blocked channel would hide smoke.`;
+  }
+  return (
+    <ActionDialog
+      title="Choose a channel"
+      action={`Use channel ${channel}`.trim()}
+      kind="primary"
+      disabled={!channel}
+      onSubmit={save}
+      onClose={onClose}
+    >
+      {week.data ? (
+        <>
+          <Figures
+            items={{
+              "Channel A": mean(channels?.a),
+              "Channel B": mean(channels?.b),
+              Neighbours: mean(channels?.neighbours),
+            }}
+          />
+          <Notice tone={channels?.recommended === channel ? "good" : "warn"}>{recommendation}</Notice>
+          <div>
+            <Segmented
+              label="Channel"
+              value={channel}
+              options={["A", "B"].map((name) => [name, `Channel ${name}`] as const)}
+              onChange={setChosen}
+            />
+          </div>
+          <p class="hint">
+            These are the last day's means of {parameter}, before calibration. The channel counts alone from{" "}
+            {localTime(Date.parse(from_utc))}, until you undo that or note a repair.
+          </p>
+        </>
+      ) : (
+        <Pending request={week} what="the channels" />
+      )}
+    </ActionDialog>
+  );
 }

@@ -1,80 +1,115 @@
-// The Sensors page: chooses a network, and shows its health, sites or calibration; or the devices.
+// The Sensors page: loads the sensors of a network, and shows their list or the one that the address names.
 
-import { RadioTower } from "lucide-preact";
-import { useRef } from "preact/hooks";
-import { networksOf } from "../../api/networks";
+import { SearchX } from "lucide-preact";
+import { useMemo, useRef, useState } from "preact/hooks";
+import { getJson, isOperator, mayTend } from "../../api/http";
+import { networksOf, read, versionOf } from "../../api/networks";
 import { useTables } from "../../api/tables";
 import { useSitesTimeZone } from "../../api/timeZone";
-import type { TableDescription } from "../../api/types";
-import { href, replaceHash, route, setParams } from "../../lib/router";
-import { Empty, Pending } from "../../ui/content";
-import { Segmented, Select } from "../../ui/controls";
-import { TimeZoneSelect } from "../../ui/TimeZoneSelect";
-import { Calibration } from "./Calibration";
-import { Devices } from "./Devices";
-import { Health } from "./Health";
+import type { Network, TableDescription } from "../../api/types";
+import { useRefreshed, useTicks } from "../../lib/refresh";
+import { href, replaceHash, route } from "../../lib/router";
+import { Empty, Failure, Pending } from "../../ui/content";
+import { Select } from "../../ui/controls";
+import { AddDevice, Setup, type Added, type Devices } from "./AddDevice";
+import { Monitors } from "./Monitors";
+import { SensorList } from "./SensorList";
+import { SensorPage } from "./SensorPage";
+import { sensorsOf, type Health } from "./sensors";
 import "./sensors.css";
-import { SiteTable } from "./SiteTable";
+import { loadSites } from "./sites";
+import { Waiting } from "./Waiting";
 
-const TABS = [
-  ["health", "Health"],
-  ["sites", "Sites"],
-  ["calibration", "Calibration"],
-  ["devices", "Devices"],
-] as const;
+/** The views read days of readings, and their results change slowly. */
+const VIEWS_REFRESH_MS = 300_000;
+const DEVICES_REFRESH_MS = 2000;
 
 export function SensorsPage() {
   const request = useTables();
-  // The tables are loaded again after each write, and a failure of that must not close the editor.
+  // The tables are loaded again after each write, and a failure of that must not close a dialog.
   const last = useRef(request.data);
   const tables = (last.current = request.data ?? last.current);
-  return tables ? <Tabs tables={tables} /> : <Pending request={request} what="the tables" />;
+  return tables ? <Sensors tables={tables} /> : <Pending request={request} what="the tables" />;
 }
 
-function Tabs({ tables }: { tables: TableDescription[] }) {
+function Sensors({ tables }: { tables: TableDescription[] }) {
   const { params } = route.value;
   const networks = networksOf(tables);
-  const network =
-    tables.find(({ name }) => name === params.table)?.network ??
-    networks.find(({ has_sensors }) => has_sensors) ??
-    networks[0];
-  const tab = TABS.find(([name]) => name === params.tab)?.[0] ?? "health";
-  const hasTimeZone = useSitesTimeZone(network?.name ?? "");
+  const networkOf = (table?: string) => tables.find(({ name }) => name === table)?.network;
+  const network: Network | undefined = networkOf(params.table) ?? networks.find((it) => it.has_sensors) ?? networks[0];
+  const table = network?.name;
+  const [changes, setChanges] = useState(0);
+  const onChange = () => setChanges((changes) => changes + 1);
+  const [added, setAdded] = useState<Added>();
+
+  const ticks = useTicks(DEVICES_REFRESH_MS) + changes;
+  const devices = useRefreshed(
+    mayTend.value ? "devices" : null,
+    (signal) => getJson<Devices>("devices", signal),
+    ticks,
+  );
+  const all = devices.data?.devices ?? [];
+  // A device whose table has no readings yet belongs to no network, so it is listed in each.
+  const own = all.filter((device) => (networkOf(device.table)?.name ?? table) === table);
+  // The first reading of a device changes its site.
+  const senders = own.filter(({ last_write }) => last_write).length;
+  const version = [useTicks(VIEWS_REFRESH_MS), changes, senders, network && versionOf(network)].join();
+  const key = useSitesTimeZone(table ?? "") && (!mayTend.value || devices.data || devices.error) ? table : undefined;
+  const sites = useRefreshed(key ?? null, (signal) => loadSites(table!, signal), version);
+  // A remedy must not be offered for a problem that the last one has changed.
+  const health = useRefreshed(
+    key ? `${key} ${changes}` : null,
+    (signal) => read<Health>("sensor-health", table!, {}, signal),
+    version,
+  );
+  const sensors = useMemo(
+    () => sensorsOf(table, sites.data ?? [], own, health.data),
+    [table, sites.data, devices.data, health.data],
+  );
+
+  const failures = Object.entries({ sites, devices, "health of the sensors": health }).map(
+    ([what, { error }]) => error && <Failure key={what} title={`Cannot load the ${what}`} error={error} />,
+  );
+  const isLoading = (network && !sites.data && !sites.error) || (mayTend.value && !devices.data && !devices.error);
+  if (params.site || params.device) {
+    const sensor = sensors.find(({ site, device }) =>
+      site ? [params.site, params.device].includes(site.site_id) : device!.name === (params.device ?? params.site),
+    );
+    if (sensor) {
+      return (
+        <SensorPage key={sensor.link} {...{ sensor, network, networks, version, onChange }} sites={sites.data ?? []}>
+          {failures}
+        </SensorPage>
+      );
+    }
+    if (isLoading || sites.error) return <Pending request={sites} what="the sensor" />;
+    return (
+      <Empty icon={SearchX} title="This sensor does not exist">
+        <a href={href("sensors", { table })}>All sensors</a>
+      </Empty>
+    );
+  }
+  function onAdd(added: Added) {
+    setAdded(added);
+    onChange();
+  }
   return (
-    <>
-      <section class="card sensors-settings" aria-label="Settings">
-        <div class="row">
-          <Segmented
-            label="Tab"
-            value={tab}
-            options={TABS}
-            onChange={(tab) => setParams({ table: network?.name, tab })}
+    <div class="sensors">
+      {failures}
+      {added && <Setup added={added} device={all.find(({ name }) => name === added.name)} />}
+      {table && <Waiting table={table} sites={sites.data ?? []} onAccept={onChange} />}
+      <SensorList {...{ table, sensors, isLoading }} health={health}>
+        {networks.length > 1 && (
+          <Select
+            label="Table"
+            value={table!}
+            options={networks.map(({ name }) => name)}
+            onChange={(table) => replaceHash("sensors", href("sensors", { table }))}
           />
-          {network && networks.length > 1 && tab !== "devices" && (
-            <Select
-              label="Table"
-              value={network.name}
-              options={networks.map(({ name }) => name)}
-              onChange={(table) => replaceHash("sensors", href("sensors", { table, tab }))}
-            />
-          )}
-          <TimeZoneSelect />
-        </div>
-      </section>
-      {tab === "devices" && <Devices networks={networks} />}
-      {tab !== "devices" && !network && (
-        <div class="card grow">
-          <Empty icon={RadioTower} title="No table has air-quality views">
-            <p>
-              <a href={href("sensors", { tab: "devices" })}>Add a device</a>, or{" "}
-              <a href={href("tables")}>import and declare a file of readings</a>.
-            </p>
-          </Empty>
-        </div>
-      )}
-      {network && hasTimeZone && tab === "health" && <Health key={network.name} table={network.name} />}
-      {network && hasTimeZone && tab === "sites" && <SiteTable key={network.name} table={network.name} />}
-      {network && hasTimeZone && tab === "calibration" && <Calibration key={network.name} {...{ network, networks }} />}
-    </>
+        )}
+        <AddDevice devices={devices.data} networkOf={networkOf} onAdd={onAdd} />
+      </SensorList>
+      {network && isOperator.value && <Monitors key={table} network={network} />}
+    </div>
   );
 }

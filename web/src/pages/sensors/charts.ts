@@ -1,11 +1,11 @@
-// Describes the two charts of the Calibration tab.
+// Describes the charts of a sensor and of its calibration.
 
 import type { EChartsOption, SeriesOption } from "echarts";
 import { number } from "../../lib/format";
 import { themeValue } from "../../lib/theme";
-import { wallClock } from "../../lib/time";
+import { DAY_MS, wallClock } from "../../lib/time";
 import { axisRange, axisStart, lineThrough, ONE_TO_ONE, straightLine } from "../../ui/plot";
-import type { Hour, Pairs } from "./pairs";
+import type { Pairs } from "./pairs";
 
 const HOUR_MS = 3_600_000;
 const LEGEND = { top: 0, itemWidth: 18, itemHeight: 8, itemGap: 10 };
@@ -54,23 +54,31 @@ export function scatterOption({ hours, fit }: Pairs, unit: string): EChartsOptio
   };
 }
 
-export function timeOption(hours: Hour[], unit: string, timeZone: string): EChartsOption {
-  const line = (name: string, field: keyof Hour, color: string, type: "solid" | "dashed" | "dotted"): SeriesOption => ({
+/** A line of a time series: its name, a colour of the theme, its style, and the value of an hour. */
+type Curve<T> = [string, string, "solid" | "dashed" | "dotted", (hour: T) => number | null];
+
+/** Draws the curves that have any value. */
+export function timeOption<T extends { utc_s: number }>(
+  hours: T[],
+  unit: string,
+  timeZone: string,
+  curves: Curve<T>[],
+): EChartsOption {
+  const drawn = curves.filter(([, , , valueOf]) => hours.some((hour) => valueOf(hour) !== null));
+  const series = drawn.map(([name, color, type, valueOf]): SeriesOption => ({
     // Some sources have only every second hour, so only a longer interval is drawn as a gap.
     ...lineThrough(
-      hours.map((hour) => [wallClock(hour.utc_s * 1000, timeZone), hour[field] ?? NaN]),
+      hours.map((hour) => [wallClock(hour.utc_s * 1000, timeZone), valueOf(hour) ?? NaN]),
       { stepMax: 2 * HOUR_MS },
     ),
     ...{ name, color: themeValue(color), lineStyle: { type, width: 1.4 } },
-  });
-  const series = [line("Raw", "raw", "blue", "dotted"), line("Reference", "reference", "text", "solid")];
-  if (hours.some(({ corrected }) => corrected !== null))
-    series.push(line("Corrected", "corrected", "orange", "dashed"));
+  }));
   return {
     grid: { top: 30, left: 4, right: 12 },
     legend: LEGEND,
     tooltip: { trigger: "axis", valueFormatter: (value) => `${number(Number(value))} ${unit}` },
-    xAxis: { type: "time" },
+    // A narrow chart would otherwise label the noons and not the days.
+    xAxis: { type: "time", minInterval: hours.length > 48 ? DAY_MS : HOUR_MS },
     yAxis: { type: "value", name: unit, nameGap: 10, min: axisStart },
     series,
   };

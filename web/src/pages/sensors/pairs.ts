@@ -33,7 +33,7 @@ export interface Candidate {
   distance_km: number | null;
 }
 
-export interface Hour {
+interface Hour {
   utc_s: number;
   raw: number;
   corrected: number | null;

@@ -4,7 +4,6 @@ import { change, read } from "../../api/networks";
 import type { SiteStatus } from "../../api/rules";
 import { capitalize } from "../../lib/format";
 import { identifierFor } from "../../lib/names";
-import { href } from "../../lib/router";
 
 /** The present state of a site. Times are in RFC 3339. */
 export interface Site {
@@ -38,9 +37,10 @@ export function siteLabel({ site_id: id, site_name: name }: Pick<Site, "site_id"
   return name === id || identifierFor(name, "sensor", []) === id ? name : `${name} (${id})`;
 }
 
-/** Returns the address of a site on the Air page. */
-export function mapLink(table: string, id: string, parameter?: string): string {
-  return href("air", { table, site: id, show: parameter || undefined });
+/** Says whether the public sees a site, or why not. */
+export function privacyOf(site: Site): string {
+  if (site.is_public) return "Public";
+  return statusOf(site) === "outdoor" ? "Not public yet" : capitalize(statusOf(site));
 }
 
 export function statusOption({ name, is_public, is_ambient, is_in_service }: SiteStatus) {

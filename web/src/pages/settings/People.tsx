@@ -1,6 +1,6 @@
 // Invites, lists and removes people, and signs in further devices of the present one.
 
-import { Copy, Smartphone, Trash2, UserPlus } from "lucide-preact";
+import { Smartphone, Trash2, UserPlus } from "lucide-preact";
 import { useState } from "preact/hooks";
 import { getJson, isOperator, postJson, request } from "../../api/http";
 import { localTime } from "../../api/timeZone";
@@ -10,6 +10,7 @@ import { useTicks } from "../../lib/refresh";
 import { ActionDialog } from "../../ui/ActionDialog";
 import { Card, Pending, ScrollTable } from "../../ui/content";
 import { Button, Select } from "../../ui/controls";
+import { CopyField } from "../../ui/form";
 import { report } from "../../ui/toast";
 
 const REFRESH_MS = 3000;
@@ -118,22 +119,10 @@ function InviteDialog({ onInvite, onClose }: { onInvite: (link: Link) => void; o
 }
 
 function LinkField({ url, advice }: Link) {
-  async function copy() {
-    await navigator.clipboard.writeText(url);
-    return "Copied the link.";
-  }
   return (
     <>
-      <label class="field">
-        <span>Invitation link</span>
-        <input readOnly value={url} onFocus={(event) => event.currentTarget.select()} />
-      </label>
+      <CopyField label="Invitation link" value={url} />
       <p class="hint">{advice}</p>
-      <div class="fields">
-        <Button icon={Copy} onClick={() => report(copy)}>
-          Copy
-        </Button>
-      </div>
     </>
   );
 }

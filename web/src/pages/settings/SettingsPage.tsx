@@ -1,5 +1,7 @@
-// The owner's settings: notifications, backups and people.
+// The owner's settings: notifications, backups and people; and the browser's time zone.
 
+import { Card } from "../../ui/content";
+import { TimeZoneSelect } from "../../ui/TimeZoneSelect";
 import { Backups } from "./Backups";
 import { Notifications } from "./Notifications";
 import { People } from "./People";
@@ -11,6 +13,11 @@ export function SettingsPage() {
       <Notifications />
       <Backups />
       <People />
+      <Card title="This browser">
+        <div class="body">
+          <TimeZoneSelect />
+        </div>
+      </Card>
     </div>
   );
 }

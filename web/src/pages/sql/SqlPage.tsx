@@ -3,7 +3,7 @@
 import { Database, Eye, History, Link, Play, Square } from "lucide-preact";
 import { useEffect, useState } from "preact/hooks";
 import { isRestricted } from "../../api/http";
-import { builtInViews, useTables } from "../../api/tables";
+import { builtInViews, listedViews, useTables } from "../../api/tables";
 import { chosenTimeZone, localTime, timeZone } from "../../api/timeZone";
 import type { TableDescription } from "../../api/types";
 import type { Loaded } from "../../lib/hooks";
@@ -144,7 +144,7 @@ function TableList({ tables }: { tables: TableDescription[] }) {
             </div>
           ))}
           {/* The columns of the built-in views would fill the list. */}
-          {builtInViews(tables, name).map((builtIn) => (
+          {listedViews(tables, name).map((builtIn) => (
             <TableButton key={builtIn.name} name={builtIn.name} sql={firstRows(builtIn.name)} kind="built-in" />
           ))}
         </div>

@@ -3,12 +3,12 @@
 import { SlidersHorizontal, Upload } from "lucide-preact";
 import { useEffect, useRef, useState } from "preact/hooks";
 import { snapshot } from "../../api/cluster";
-import { ApiError, postJson } from "../../api/http";
-import { rules } from "../../api/rules";
+import { ApiError } from "../../api/http";
+import { upload } from "../../api/tables";
 import type { UploadNote, UploadReport } from "../../api/types";
 import { bytes, capitalize, count } from "../../lib/format";
 import { useRequest } from "../../lib/hooks";
-import { setParams } from "../../lib/router";
+import { href, setParams } from "../../lib/router";
 import { Badge, Card, Failure, Loading, Notice, Scroll } from "../../ui/content";
 import { Button, Checkbox, Select } from "../../ui/controls";
 import { report } from "../../ui/toast";
@@ -16,7 +16,7 @@ import { report } from "../../ui/toast";
 const REJECTS_SHOWN_MAX = 5;
 const TYPES = ["BOOLEAN", "BIGINT", "DOUBLE", "VARCHAR", "DATE", "TIMESTAMP"];
 
-/** The text parameters of an upload, each with its label and placeholder. Messages call `time_zone` `--time-zone`. */
+/** The text parameters of an upload, each with its label and placeholder. Messages call `time_zone` `--time-zone`, so a field has that name too once they do. */
 const FIELDS = {
   table: ["Table", ""],
   time: ["Time column", "Inferred"],
@@ -38,7 +38,7 @@ const FIELDS = {
 } as const;
 type FieldName = keyof typeof FIELDS;
 /** The other fields are folded away until a note names them, or the file cannot be read. */
-const USUAL_FIELDS: FieldName[] = ["table", "time", "time_format", "time_zone", "key", "null"];
+const USUAL_FIELDS: FieldName[] = ["table", "time_zone"];
 
 /** The parameters of an upload. Empty values are inferred. */
 interface Options extends Partial<Record<FieldName, string>> {
@@ -57,7 +57,7 @@ export function ImportDialog({ file, onImport, onClose }: { file: File; onImport
   const [options, setOptions] = useState<Options>({ table: tableName(file.name), types: {} });
   const [showsAll, setShowsAll] = useState(false);
   const [write, setWrite] = useState<{ isBusy?: boolean; error?: Error }>({});
-  const preview = useRequest(JSON.stringify(options), (signal) => upload(file, options, true, signal));
+  const preview = useRequest(JSON.stringify(options), (signal) => send(file, options, true, signal));
   const exists = snapshot.value!.tables.some((table) => table.name === options.table);
 
   function change(changes: Partial<Options>) {
@@ -67,7 +67,7 @@ export function ImportDialog({ file, onImport, onClose }: { file: File; onImport
   async function commit() {
     setWrite({ isBusy: true });
     try {
-      const { table, rows_accepted } = await upload(file, options, false);
+      const { table, rows_accepted } = await send(file, options, false);
       void report(async () => `Imported ${count(rows_accepted, "row")} into ${table}.`);
       if (dialog.current) setParams({ table, tab: undefined });
       onImport();
@@ -84,7 +84,6 @@ export function ImportDialog({ file, onImport, onClose }: { file: File; onImport
   // A field must not disappear under the pointer while the next preview is loading.
   const advised = useRef(new Set<string>()).current;
   for (const name of preview.data?.note_details.flatMap((note) => note.options) ?? []) advised.add(name);
-  if (preview.data?.layout) advised.add("stamp");
   const isShown = (name: FieldName) => showsAll || USUAL_FIELDS.includes(name) || advised.has(name) || !!options[name];
   const inferred: Partial<Record<FieldName, string | null>> = {
     time: preview.data?.time,
@@ -93,7 +92,7 @@ export function ImportDialog({ file, onImport, onClose }: { file: File; onImport
   const textField = (name: FieldName) => (
     <label key={name} class="field">
       <span>
-        {FIELDS[name][0]} <code>--{name.replace("_", "-")}</code>
+        {FIELDS[name][0]} {(showsAll || advised.has(name)) && <code>--{name.replace("_", "-")}</code>}
       </span>
       <TextInput
         value={options[name] ?? ""}
@@ -147,6 +146,11 @@ export function ImportDialog({ file, onImport, onClose }: { file: File; onImport
                 />
               )}
             </div>
+            {preview.data?.layout && (
+              <p class="hint">
+                If this is the past of one of your <a href={href("sensors")}>sensors</a>, add it on that sensor's page.
+              </p>
+            )}
             {error && <Failure title="Cannot import the file" error={error} />}
             {preview.error && Object.keys(options.types).length > 0 && (
               <Button onClick={() => change({ types: {} })}>Use the inferred types</Button>
@@ -303,12 +307,7 @@ function advisedChanges({ options: [name], value }: UploadNote, options: Options
   return { types: { ...options.types, [value.slice(0, separator)]: value.slice(separator + 1) } };
 }
 
-async function upload(file: File, { table, types, ...options }: Options, dry_run: boolean, signal?: AbortSignal) {
-  if (file.size > rules.upload_bytes_max) {
-    throw new ApiError(
-      `The file has ${bytes(file.size)}, but the limit is ${bytes(rules.upload_bytes_max)}. Use overlay import.`,
-    );
-  }
+async function send(file: File, { table, types, ...options }: Options, dry_run: boolean, signal?: AbortSignal) {
   if (!table) throw new ApiError("Enter the name of a table.");
   const type = Object.entries(types).map((entry) => entry.join("="));
   const params = {
@@ -317,9 +316,8 @@ async function upload(file: File, { table, types, ...options }: Options, dry_run
     constant: options.constant?.split(";").map((pair) => pair.trim()),
     type,
     dry_run,
-    file_name: file.name,
   };
-  return postJson<UploadReport>(`tables/${encodeURIComponent(table)}`, { params, body: file, signal });
+  return upload(table, file, params, signal);
 }
 
 /** Derives a valid table name from a file name. */

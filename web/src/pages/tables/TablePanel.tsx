@@ -110,7 +110,7 @@ export function TablePanel({ name, schema, hasViews, latestChange, onChange }: T
         </div>
       </div>
       {tab === "Rows" && <Rows key={JSON.stringify(schema!.columns)} schema={schema!} version={version} />}
-      {tab === "Columns" && <Columns schema={schema!} hasViews={hasViews} version={version} />}
+      {tab === "Columns" && <Columns schema={schema!} version={version} />}
       {tab === "History" && <History table={name} version={latestChange?.version} onChange={onChange} />}
       {tab === "Replicas" && (
         <Scroll label="Replicas of the table" class="body replicas">

@@ -4,7 +4,7 @@ import { Database, Eye, Upload } from "lucide-preact";
 import { useLayoutEffect, useRef, useState } from "preact/hooks";
 import { isSingleNode, snapshot } from "../../api/cluster";
 import { getJson, mayWrite } from "../../api/http";
-import { builtInViews, useTables } from "../../api/tables";
+import { builtInViews, listedViews, useTables } from "../../api/tables";
 import type { TableChange, TableSnapshot } from "../../api/types";
 import { count } from "../../lib/format";
 import { useRequest } from "../../lib/hooks";
@@ -70,7 +70,7 @@ export function TablesPage() {
                   <strong class="truncate">{table.name}</strong>
                   <TableSummary table={table} />
                 </a>
-                {builtInViews(all, table.name).map(({ name }) => (
+                {listedViews(all, table.name).map(({ name }) => (
                   <a key={name} class="built-in" {...link(name)}>
                     <Eye />
                     <span class="truncate">{name}</span>
@@ -122,8 +122,7 @@ function NoTables() {
           </dd>
           <dt>To collect readings from sensors</dt>
           <dd>
-            Have them send InfluxDB line protocol to <code>{location.origin}/write</code>, with a token from{" "}
-            <code>overlay device add line-protocol NAME</code>. The first reading creates the table.
+            <a href={href("sensors")}>Add a sensor</a>. Its first reading creates the table.
           </dd>
         </dl>
       </Empty>

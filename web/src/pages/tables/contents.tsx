@@ -56,7 +56,7 @@ const STATISTICS = {
   null_percentage: "NULL",
 };
 
-export function Columns({ schema, hasViews, version }: ContentProps & { hasViews: boolean }) {
+export function Columns({ schema, version }: ContentProps) {
   const summary = useRequest(
     schema.name,
     (signal) => runQuery(`SUMMARIZE ${identifier(schema.name)}`, { timeZone: timeZone.value, signal }),
@@ -94,16 +94,7 @@ export function Columns({ schema, hasViews, version }: ContentProps & { hasViews
           </tbody>
         </table>
       </Scroll>
-      <footer class="hint">
-        <span>
-          Medians and distinct values are estimates.{" "}
-          {schema.type === "table" && schema.time && !hasViews && (
-            <>
-              For hourly means and the AQI, run <code>overlay table declare {schema.name}</code>.
-            </>
-          )}
-        </span>
-      </footer>
+      <footer class="hint">Medians and distinct values are estimates.</footer>
     </>
   );
 }
