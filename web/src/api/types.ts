@@ -181,8 +181,6 @@ export interface Network {
   has_sensors: boolean;
   may_have_monitors: boolean;
   may_have_positions: boolean;
-  /** A query that returns a row if any site has a position. */
-  position_query: string;
 }
 
 export interface TableChange {

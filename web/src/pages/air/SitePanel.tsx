@@ -4,6 +4,7 @@ import type { EChartsOption } from "echarts";
 import { X } from "lucide-preact";
 import type { ComponentChildren } from "preact";
 import { useMemo } from "preact/hooks";
+import { isRestricted } from "../../api/http";
 import { count } from "../../lib/format";
 import { useRequest } from "../../lib/hooks";
 import { href } from "../../lib/router";
@@ -66,7 +67,9 @@ export function SitePanel(props: SitePanelProps) {
 
   const actions = (
     <>
-      {source.network && <a href={href("sensors", { table: source.table, site: site.key })}>Sensor page</a>}
+      {source.network && !isRestricted.value && (
+        <a href={href("sensors", { table: source.table, site: site.key })}>Sensor page</a>
+      )}
       {onClose && <Button icon={X} label="Close" kind="quiet" onClick={onClose} />}
     </>
   );

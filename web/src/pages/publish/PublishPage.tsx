@@ -38,7 +38,7 @@ export function PublishPage() {
   if (!table) {
     return (
       <Empty icon={Globe} title="There is nothing to publish yet">
-        <a href={href("sensors", { tab: "devices" })}>Add a sensor</a>
+        <a href={href("sensors")}>Add a sensor</a>
       </Empty>
     );
   }

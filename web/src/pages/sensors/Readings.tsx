@@ -3,12 +3,12 @@
 import { ChartLine } from "lucide-preact";
 import { useMemo } from "preact/hooks";
 import { rules } from "../../api/rules";
-import { localTime, timeZone } from "../../api/timeZone";
+import { timeZone } from "../../api/timeZone";
 import { number } from "../../lib/format";
 import type { Loaded } from "../../lib/hooks";
 import { href, setParams } from "../../lib/router";
 import { theme } from "../../lib/theme";
-import { describeStatus, unitSymbol } from "../../map/readings";
+import { describeStatus, span, unitSymbol } from "../../map/readings";
 import { Chart } from "../../ui/Chart";
 import { Card, Empty, Pending } from "../../ui/content";
 import { Select } from "../../ui/controls";
@@ -40,7 +40,11 @@ export function Readings({ network, site, parameter, week }: SiteProps & { param
     />
   );
   return (
-    <Card title="Readings" note={choice ? "" : parameter} actions={choice}>
+    <Card
+      title="Readings"
+      note={choice ? "Hourly means" : parameter && `Hourly means of ${parameter}`}
+      actions={choice}
+    >
       {!week.data ? (
         <Pending request={week} what="the readings" />
       ) : !last ? (
@@ -51,7 +55,7 @@ export function Readings({ network, site, parameter, week }: SiteProps & { param
             <strong>{last.value === null ? describeStatus(last.status) : `${number(last.value)} ${unit}`}</strong>
             <span class="note">
               {last.neighbours !== null && `Neighbours ${number(last.neighbours)} · `}
-              Hour from {localTime(last.utc_s * 1000)}
+              {span(Date.now() - last.utc_s * 1000)} ago
             </span>
           </p>
           <Chart label={`${parameter} of the sensor and its neighbours in its last week`} option={option} />

@@ -2,8 +2,8 @@
 
 import { ArrowLeft, Pencil } from "lucide-preact";
 import type { ComponentChildren } from "preact";
-import { useState } from "preact/hooks";
-import { mayAnnotate } from "../../api/http";
+import { useEffect, useState } from "preact/hooks";
+import { mayAnnotate, mayTend } from "../../api/http";
 import { change, read } from "../../api/networks";
 import type { Network } from "../../api/types";
 import { useRefreshed } from "../../lib/refresh";
@@ -18,8 +18,7 @@ import { Readings } from "./Readings";
 import { Remedies } from "./Remedies";
 import { loadWeek, type Sensor, type SiteProps } from "./sensors";
 import { SiteEditor } from "./SiteEditor";
-import { privacyOf, statusOf, type Site } from "./sites";
-import { Waiting } from "./Waiting";
+import { accept, isWaiting, privacyOf, statusOf, type Site } from "./sites";
 
 interface PageProps {
   sensor: Sensor;
@@ -38,6 +37,8 @@ export function SensorPage(props: PageProps) {
   const { sensor, network, onChange } = props;
   const { site } = sensor;
   const isCalibrating = site && route.value.params.tab === "calibration";
+  // The list may have been scrolled. A wide screen scrolls the element `main`, and a narrow one the window.
+  useEffect(() => [window, document.querySelector("main")!].forEach((part) => part.scrollTo(0, 0)), [isCalibrating]);
   const device = sensor.device && <DeviceCard {...{ sensor, onChange }} device={sensor.device} />;
   return (
     <div class="sensors wide">
@@ -95,13 +96,17 @@ function Place({ network, site, sites, onChange }: SiteProps & { sites: Site[] }
     <Card title="Place and privacy">
       <div class="body">
         <Figures items={{ Status: privacyOf(site), Position: position }} />
-        <Waiting table={table} sites={[site]} onAccept={onChange} />
       </div>
       {mayAnnotate.value && (
         <footer>
           <Button icon={Pencil} onClick={() => setEditing(true)}>
             Edit
           </Button>
+          {mayTend.value && site.has_list && isWaiting(site) && (
+            <ActionButton action="Make public" run={() => accept(table, [site])} onDone={onChange}>
+              The sensor and its past appear on the public page and in the reports.
+            </ActionButton>
+          )}
           {statusOf(site) === "outdoor" && (
             <ActionButton
               action="Make private"

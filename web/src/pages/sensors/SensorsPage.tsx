@@ -7,7 +7,7 @@ import { networksOf, read, versionOf } from "../../api/networks";
 import { useTables } from "../../api/tables";
 import { useSitesTimeZone } from "../../api/timeZone";
 import type { Network, TableDescription } from "../../api/types";
-import { useRefreshed, useTicks } from "../../lib/refresh";
+import { useRefreshed, useThrottled, useTicks } from "../../lib/refresh";
 import { href, replaceHash, route } from "../../lib/router";
 import { Empty, Failure, Pending } from "../../ui/content";
 import { Select } from "../../ui/controls";
@@ -22,6 +22,7 @@ import { Waiting } from "./Waiting";
 
 /** The views read days of readings, and their results change slowly. */
 const VIEWS_REFRESH_MS = 300_000;
+const SETUP_REFRESH_MS = 5000;
 const DEVICES_REFRESH_MS = 2000;
 
 export function SensorsPage() {
@@ -51,9 +52,10 @@ function Sensors({ tables }: { tables: TableDescription[] }) {
   const all = devices.data?.devices ?? [];
   // A device whose table has no readings yet belongs to no network, so it is listed in each.
   const own = all.filter((device) => (networkOf(device.table)?.name ?? table) === table);
-  // The first reading of a device changes its site.
+  // The first reading of a device changes its site. While a new one is set up, each reading is of interest.
   const senders = own.filter(({ last_write }) => last_write).length;
-  const version = [useTicks(VIEWS_REFRESH_MS), changes, senders, network && versionOf(network)].join();
+  const sent = useThrottled(added ? own.map(({ last_write }) => last_write?.time_ms).join() : "", SETUP_REFRESH_MS);
+  const version = [useTicks(VIEWS_REFRESH_MS), changes, senders, sent, network && versionOf(network)].join();
   const key = useSitesTimeZone(table ?? "") && (!mayTend.value || devices.data || devices.error) ? table : undefined;
   const sites = useRefreshed(key ?? null, (signal) => loadSites(table!, signal), version);
   // A remedy must not be offered for a problem that the last one has changed.

@@ -37,8 +37,6 @@ pub struct Description {
     pub has_sensors: bool,
     pub may_have_monitors: bool,
     pub may_have_positions: bool,
-    /// A query that returns a row if any site has a position.
-    pub position_query: String,
 }
 
 /// Describes the network of a table.
@@ -58,14 +56,6 @@ pub fn describe(cluster: &dyn Cluster, table: &str) -> Result<Description> {
         json!([name, layout.schema.declaration.as_deref()]).hash(&mut version);
     }
 
-    let mut placed = tables.view("site_states") + "(skip_lost => true) WHERE latitude IS NOT NULL";
-    // That view reads all rows. A normalized table has the positions itself.
-    if let Some(member) = tables.only_member().filter(|member| member.layout.is_normalized)
-        && !has_site_tables
-    {
-        let sql = member.sql(&[])?;
-        placed = format!("{} WHERE {} IS NOT NULL", sql.table, sql.site.latitude);
-    }
     Ok(Description {
         added: tables.members.iter().skip(1).map(|member| member.name.clone()).collect(),
         jurisdiction: tables.jurisdiction(),
@@ -76,7 +66,6 @@ pub fn describe(cluster: &dyn Cluster, table: &str) -> Result<Description> {
         has_sensors: !tables.members.iter().all(Member::may_have_monitors),
         may_have_monitors: tables.may_have_monitors(),
         may_have_positions,
-        position_query: format!("SELECT 1 FROM {placed} LIMIT 1"),
         name: tables.name,
     })
 }
