@@ -233,7 +233,7 @@ async function addHistory(page: Page, cluster: Cluster) {
 
   await go(page, "Engine");
   await expect(page.getByRole("link", { name: /^air_history / })).toBeVisible();
-  await expect(page.getByRole("link", { name: /_daily$/ })).toHaveText(["air_daily"]);
+  await expect(page.getByRole("link", { name: /^air.*_daily$/ })).toHaveText(["air_daily"]);
 }
 
 async function addMonitors(page: Page, base_url: string, requests: string[]) {
