@@ -17,6 +17,7 @@ test("imports a dropped file, queries it, charts it and downloads it", async ({ 
   await expect(select(page, "Type of level")).toHaveValue("DOUBLE");
   await expect(page.getByRole("dialog")).toContainText("3 rows");
   expect(await cluster.overlay("sql", "SHOW TABLES")).not.toContain("river_levels");
+  await button(page, "More options").click();
   // The click on Import also leaves this field.
   await page.getByLabel("Time format").fill("%Y-%m-%d %H:%M");
   await button(page, "Import").click();
