@@ -326,6 +326,15 @@ def test_an_empty_month_names_the_others_and_the_default_is_the_last(node):
     assert report(node).paragraphs[0].startswith("PM2.5 in July 2024")
 
 
+def test_the_history_of_a_private_site_does_not_choose_the_default_month(node):
+    # The public site has no complete day yet.
+    times = pd.date_range("2024-05-31 21:00", "2024-06-03", freq="h")
+    rows = pd.DataFrame({"time": times, "site": np.where(times.month == 6, "home", "park"), "pm25": 5 + times.hour % 2})
+    town.load(node, "young", rows, "--value pm25 --duration 1h --checked")
+    node.run("site", "young", "home", "--status", "private")
+    assert report(node, table="young").paragraphs[0].startswith("PM2.5 in May 2024")
+
+
 def test_a_month_that_is_not_over_is_provisional(node):
     # Next year is not over, whenever the test runs.
     year = datetime.now(UTC).year + 1

@@ -145,7 +145,8 @@ impl Reader<'_> {
                     found = other;
                     break;
                 }
-                if found.is_empty() {
+                // The history of a private site must not choose the month.
+                if !other.is_empty() && found.iter().all(|report| report.sites.is_empty()) {
                     found = other;
                 }
             }
