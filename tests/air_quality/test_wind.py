@@ -32,9 +32,10 @@ def node(hours):
         series += [(site, "RWS", "knots", hours.knots), (site, "RWD", "deg", hours.wd)]
     rows = pd.concat(hours[["time"]].assign(site=site, kind=kind, unit=unit, value=values) for site, kind, unit, values in series)
     with Cluster() as node:
-        rows.to_csv(node.dir / "air.csv", index=False)
+        # The report must not state the distance between the sites.
+        rows.assign(lat=np.where(rows.site == "park", 50, 50.04), lon=1.5).to_csv(node.dir / "air.csv", index=False)
         node.run("import", "air.csv", "--preset", "none")
-        node.run(*"table declare air --site site --value value --parameter kind --unit unit --interval 1h".split())
+        node.run(*"table declare air --site site --latitude lat --longitude lon --value value --parameter kind --unit unit --interval 1h".split())
         node.run("site", "air", "hideaway", "--status", "private")
         yield node
 

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use overlay_air_rules::area::distance_km;
 use overlay_air_rules::kind::WIND_SPEEDS;
 use overlay_air_rules::units::{convert, convert_unit};
 use overlay_air_rules::wind::{Hour, Rose, SECTOR_WEEKS_MIN};
@@ -38,7 +37,7 @@ pub struct WindRequest<'a> {
     pub neighbour: Option<&'a str>,
     /// Whether indoor, private and retired sites count too.
     pub has_all_sites: bool,
-    /// Whether the neighbour's name and distance are withheld.
+    /// Whether the neighbour's name is withheld.
     pub is_anonymous: bool,
 }
 
@@ -63,7 +62,7 @@ pub enum NoRose {
 pub struct SiteRose {
     pub rose: Rose,
     pub site: String,
-    /// The other site that measured the wind, such as "Airport, 4 km away".
+    /// The other site that measured the wind. Its distance would reveal more than the grid of a public page.
     pub neighbour: Option<String>,
     pub unit: String,
     /// `M/S`, unless the unit of the readings is unknown.
@@ -89,8 +88,6 @@ struct Row {
     utc_s: i64,
     value: Option<f64>,
     unit: String,
-    latitude: Option<f64>,
-    longitude: Option<f64>,
 }
 
 /// The values of one quantity at one site.
@@ -98,7 +95,6 @@ struct Series {
     unit: String,
     /// By hours since 1970, so that sites match even if the hours of one begin at half past.
     values: BTreeMap<i64, f64>,
-    position: Option<(f64, f64)>,
 }
 
 impl WindRequest<'_> {
@@ -150,7 +146,7 @@ impl WindRequest<'_> {
             return Ok(Ok(SiteRose {
                 rose,
                 site: label.clone(),
-                neighbour: (station.site_id != *site_id).then(|| self.describe(station, &speeds, &pollutant)),
+                neighbour: (station.site_id != *site_id).then(|| self.label(station)),
                 unit: pollutant.unit,
                 speed_unit: speeds.unit,
                 possible_hours: (self.days.end.unix_seconds() - self.days.start.unix_seconds()) / HOUR_S,
@@ -187,7 +183,7 @@ impl WindRequest<'_> {
         unit: &str,
     ) -> Result<Series> {
         let sql = format!(
-            "SELECT to_unixtime(utc) AS utc_s, value, unit, latitude, longitude
+            "SELECT to_unixtime(utc) AS utc_s, value, unit
             FROM {} AND value IS NOT NULL AND ({} OR site_status = 'outdoor') ORDER BY utc, parameter DESC, unit, value",
             self.hours_of(tables, Some(site_id), parameters),
             self.has_all_sites
@@ -203,8 +199,7 @@ impl WindRequest<'_> {
                 values.entry(row.utc_s.div_euclid(HOUR_S)).or_insert(value);
             }
         }
-        let position = rows.last().and_then(|row| row.latitude.zip(row.longitude));
-        Ok(Series { unit: unit.to_owned(), values, position })
+        Ok(Series { unit: unit.to_owned(), values })
     }
 
     fn value_in(&self, unit: &str, row: &Row) -> Option<f64> {
@@ -218,15 +213,11 @@ impl WindRequest<'_> {
         convert(self.parameter, value, row.unit.parse().ok()?, unit.parse().ok()?, Some(self.celsius)).ok()
     }
 
-    fn describe(&self, station: &Station, speeds: &Series, pollutant: &Series) -> String {
+    fn label(&self, station: &Station) -> String {
         if self.is_anonymous {
             return "another site".to_owned();
         }
-        let name = station.site_name.as_ref().unwrap_or(&station.site_id);
-        match speeds.position.zip(pollutant.position) {
-            Some((from, to)) => format!("{name}, {:.1} km away", distance_km(from, to)),
-            None => name.clone(),
-        }
+        station.site_name.as_ref().unwrap_or(&station.site_id).clone()
     }
 }
 
@@ -246,7 +237,7 @@ mod tests {
     use super::*;
 
     fn zeros(hours: Range<i64>) -> Series {
-        Series { unit: String::new(), values: hours.map(|hour| (hour, 0.0)).collect(), position: None }
+        Series { unit: String::new(), values: hours.map(|hour| (hour, 0.0)).collect() }
     }
 
     #[test]
