@@ -242,7 +242,7 @@ def test_every_number_of_a_month_equals_pandas(node, readings, options, chosen, 
 
     area_days, site_days = count_above(area, 35), count_above(highest, 35)
     summary = [
-        f"⟨{area.max()}⟩ µg/m³|highest day, median of {len(chosen)} sites",
+        f"⟨{area.max()}⟩ µg/m³|highest day, median of {complete.loc[area.idxmax()].count()} sites",
         "limit 35 (US standard)",
         f"{100 * area.count() // 30}%",
         f"Above on {area_days} of {area.count()} days" + (f"|at some site on {site_days} days" if site_days > area_days else ""),
@@ -375,6 +375,15 @@ def test_the_default_month_has_a_complete_day_and_each_pollutant_has_a_row(node)
         "CO: Within limit on 29 days",
     ]
     assert page.tables[VERDICTS][0][4] == "↘ Lower|mean 10.0 µg/m³ below February 2023"
+
+
+def test_a_row_counts_the_sites_of_its_day_and_incomplete_smoke_ranks_above_clean_air(node):
+    times = pd.date_range("2024-06-01", periods=54, freq="h")
+    rows = pd.DataFrame({"time": times, "site": "old", "pm25": [6] * 24 + [4] * 24 + [200] * 6, "pm10": 100})
+    town.load(node, "cut", pd.concat([rows, rows[24:48].assign(site="new")]), "--value pm25 --value pm10 --duration 1h --checked")
+    first, second = report(node, table="cut").tables[VERDICTS]
+    assert (first[0], first[3]) == ("6.0 µg/m³|highest day, from 1 site", "Possibly above|on incomplete days")
+    assert second[3].startswith("Within limit on 2 days")
 
 
 @pytest.mark.parametrize("period", ["--month 2024-06", "--year 2024"])

@@ -78,12 +78,17 @@ fn entry(report: &Report, cells: &Cells, is_worst: bool) -> Entry {
 /// Returns the area's highest day.
 fn figure(report: &Report) -> Figure {
     let lead = report.lead().filter(|row| row.highest.is_some());
-    let highest = report.days.iter().filter_map(|day| day.value).reduce(f64::max);
-    let Some(value) = lead.map_or(highest, |row| row.highest) else { return Figure::default() };
+    let worst = report.days.iter().reduce(|worst, day| if day.value > worst.value { day } else { worst });
+    let highest = match lead {
+        Some(row) => row.highest.zip(Some(row.highest_sites)),
+        None => worst.and_then(|day| day.value.zip(Some(day.complete_sites))),
+    };
+    let Some((value, sites)) = highest else { return Figure::default() };
     let statistic = lead.and_then(|row| row.limit.statistic).unwrap_or(report.statistic);
     let place = match Vec::from_iter(report.contributors()).as_slice() {
         [only] => format!(" at {}", only.label),
-        sites => format!(", median of {} sites", sites.len()),
+        _ if sites == 1 => ", from 1 site".to_owned(),
+        _ => format!(", median of {sites} sites"),
     };
     Figure {
         value: amount(report, value),
@@ -109,7 +114,7 @@ fn verdict(report: &Report) -> (Tone, Remark) {
         if row.any_site_days > 0 {
             return (Tone::Doubtful, Remark::new("Above at some sites", &at_sites));
         }
-        if row.incomplete_site_days > 0 {
+        if report.is_possibly_above() {
             return (Tone::Doubtful, Remark::new("Possibly above", "on incomplete days"));
         }
     }
@@ -355,7 +360,7 @@ fn method(report: &Report) -> Html {
     };
     html! {
         p {
-            "Rules: " (jurisdiction.label()) ". Readings are averaged by hour, checked and calibrated. Only complete days "
+            "Rules: " (jurisdiction.label()) ". Readings are averaged by hour and checked. Only complete days "
             "count, which normally have " ((hours_min(jurisdiction) * 100).div_ceil(24)) "% of their hours. The area's day is "
             "the median of its sites. Times are standard time (" (zones) ")."
         }

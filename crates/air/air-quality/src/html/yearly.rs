@@ -235,7 +235,7 @@ fn method(report: &YearReport) -> Html {
     let has_rose = report.pollutants.iter().flat_map(|pollutant| &pollutant.wind).any(|wind| wind.found.is_ok());
     html! {
         p {
-            "Rules: " (report.jurisdiction.label()) ". Readings are checked and calibrated, and wildfires are not discounted."
+            "Rules: " (report.jurisdiction.label()) ". Readings are checked, and wildfires are not discounted."
             @if report.omitted_sites > 0 {
                 " All figures leave out " (plural(report.omitted_sites, "indoor, retired or unpublished site")) "."
             }

@@ -35,6 +35,8 @@ pub struct Exceedance {
     pub is_chosen: bool,
     /// The area's highest day, in the statistic that the limit names.
     pub highest: Option<f64>,
+    /// The number of sites that are complete on that day.
+    pub highest_sites: usize,
     /// The days on which a complete site has the statistic that the limit names.
     pub compared_days: usize,
     /// The days on which the median of those sites is above it.
@@ -148,16 +150,31 @@ fn category(value: Option<f64>, date: Date, rules: &Rules) -> Option<&'static Ca
 impl Exceedance {
     pub(super) fn new(limit: DailyLimit, is_chosen: bool, area: &[Day], by_site: &SiteDays) -> Exceedance {
         let mut compared = Vec::new();
-        for Day { date, .. } in area {
-            compared.extend(across_sites(by_site, *date, |day| day.compared_with(&limit)));
+        let mut highest = None;
+        let mut highest_sites = 0;
+        for Day { date, complete_sites, .. } in area {
+            let Some((median, worst)) = across_sites(by_site, *date, |day| day.compared_with(&limit)) else { continue };
+            compared.push((median, worst));
+            if Some(median) > highest {
+                highest = Some(median);
+                highest_sites = *complete_sites;
+            }
         }
         let area_days = compared.iter().filter(|(median, _)| limit.is_exceeded_by(*median)).count();
         let any_site_days = compared.iter().filter(|(_, highest)| limit.is_exceeded_by(*highest)).count();
         let incomplete = by_site.values().flatten().filter(|day| !day.is_complete);
         let incomplete_site_days = count_above(incomplete, &limit).unwrap_or(0);
-        let highest = compared.iter().map(|(median, _)| *median).reduce(f64::max);
         let compared_days = compared.len();
-        Exceedance { limit, is_chosen, highest, compared_days, area_days, any_site_days, incomplete_site_days }
+        Exceedance {
+            limit,
+            is_chosen,
+            highest,
+            highest_sites,
+            compared_days,
+            area_days,
+            any_site_days,
+            incomplete_site_days,
+        }
     }
 
     /// Returns how far the area's highest day is from the limit, which is at 1.

@@ -226,6 +226,12 @@ impl Report {
         self.limits.iter().max_by(|a, b| standing(a).cmp(&standing(b)).then(a.distance().total_cmp(&b.distance())))
     }
 
+    /// Returns whether a site was above the limit that leads, or a chosen one, even if only on an incomplete day.
+    pub fn is_possibly_above(&self) -> bool {
+        let mut rows = self.limits.iter().filter(|row| row.is_chosen).chain(self.lead());
+        rows.any(|row| row.any_site_days + row.incomplete_site_days > 0)
+    }
+
     /// Returns whether a site has most days of the whole month.
     pub(super) fn covers_month(&self, site: &Site) -> bool {
         site.complete_days as f64 >= COVERED_SHARE_MIN * self.month.days().count() as f64

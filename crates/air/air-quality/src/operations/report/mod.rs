@@ -104,10 +104,8 @@ impl Request {
             return Err(OperationError::ConcurrentChange);
         }
         pollutants.sort_by(|a, b| {
-            let leads = [a, b].map(Report::lead);
-            let [a_is_above, b_is_above] = leads.map(|lead| lead.is_some_and(|row| row.any_site_days > 0));
-            let [a_distance, b_distance] = leads.map(|lead| lead.map(Exceedance::distance));
-            b_is_above.cmp(&a_is_above).then(descending(a_distance, b_distance))
+            let [a_distance, b_distance] = [a, b].map(|report| report.lead().map(Exceedance::distance));
+            b.is_possibly_above().cmp(&a.is_possibly_above()).then(descending(a_distance, b_distance))
         });
         if self.is_anonymous {
             number_sites(&mut pollutants);
