@@ -113,7 +113,7 @@ def test_each_figure_of_a_gas_has_the_statistic_that_it_names(node):
     load(node, "gas", "eu-2030", "NO2", {"road": [20] * 23 + [260] + [60] * 48})
     page = june(node, "gas", "NO2")
     assert days_above(page) == {"25 µg/m³ as the day's mean": "3", "50 µg/m³ as the day's mean": "2", "200 µg/m³": "1"}
-    assert page.tables["Sites by the mean of their complete days, in µg/m³"][0][2:4] == ["50.0", "260.0"]
+    assert page.tables["NO2 by site, in µg/m³"][0][2:4] == ["50.0", "260.0"]
     assert "50 µg/m³ as the day's mean" not in days_above(june(node, "gas", "NO2", "--jurisdiction", "eu"))
 
 
@@ -125,7 +125,7 @@ def test_published_means_are_not_compared_with_an_hourly_limit(node):
 def test_smoke_at_one_site_shows_in_the_calendar_and_the_advice(node):
     load(node, "smoke", "canada", "PM2.5", {"clean": [2] * 24, "smoky": [2] * 18 + [110] * 6})
     page = june(node, "smoke", "PM2.5")
-    assert page.items[0].startswith("The mean of all sites was 15.5 µg/m³")
+    assert "Mean of 1 day: 15.5." in page.markup
     assert [row[:3] for row in page.tables["Categories of the AQHI"]] == [["Moderate Risk", "1", "0"], ["Very High Risk", "0", "1"]]
     assert "Worst site: Very High Risk" in page.markup
 

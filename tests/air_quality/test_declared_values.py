@@ -137,7 +137,7 @@ class DeclaredValues(unittest.TestCase):
             self.assertIn('"PBB" of NO2 is unknown', output)
             self.assertIn('"BQ/M3" of RADON is unknown', output)
         self.overlay("report gas --parameter NO2 --month 2024-06 --output gas.html")
-        self.assertIn("“PBB” of NO2 is unknown", (self.node.dir / "gas.html").read_text())
+        self.assertRegex((self.node.dir / "gas.html").read_text(encoding="utf-8"), " PBB</strong>.*No verdict</span><small>unknown unit")
 
     def test_checks_are_suggested_explained_and_printed(self):
         suggested = self.load("paired")

@@ -69,9 +69,11 @@ def test_rose_and_polar_plot(openair, london):
     london.run(*"table declare mydata --value no2=NO2:PPB --value ws=WS:M/S --value wd --checked".split())
     london.run(*"report mydata --year 2003 --parameter NO2 -o year.html".split())
     page = Page(london.dir / "year.html")
-    assert "nearly as high from the south and the south-southwest." in page.markup
     # openair's shares would also count the hours that lack a value, and its polar plot has the calms in a cell at 0°.
     hours = "na.omit(selectByDate(mydata, year = 2003)[c('date', 'ws', 'wd', 'no2')])"
+    windy = pd.DataFrame(openair(hours)).query("ws > 0")
+    means = windy.no2.groupby((windy.wd + 15) // 30 % 12).mean()
+    assert f" stands out: {means.max():.1f} ppb" in page.markup
     rose = pd.DataFrame(openair(f"pollutionRose({hours}, 'no2', breaks = c(0:5 * 20, 999), plot = FALSE)$data")).set_index("wd")
     shares = rose.loc[[360, *range(30, 360, 30)]].filter(like="Interval").T
     np.testing.assert_allclose(layers(page, "Pollution rose").cumsum(axis=0), shares, atol=1e-3)
