@@ -100,7 +100,7 @@ pub struct SiteValue {
     pub completeness: f64,
     /// Whether the sensor is sound, and has as much data as the rules require.
     pub is_complete: bool,
-    /// Whether the sensor is sound, and has nearly as much data as any other.
+    /// Whether the sensor is sound, and has the same months and nearly as much data as the others.
     pub is_comparable: bool,
     pub outcome: Outcome,
     /// The reason why there is no verdict; otherwise empty.
@@ -222,7 +222,7 @@ impl Pollutant {
         let (area, members) = combine(&series);
         doubts.sort();
         let mut pollutant = Pollutant {
-            comparisons: compare(&history.parameter, statistics, labels, problems),
+            comparisons: compare(&history, statistics, labels, problems),
             parameter: history.parameter,
             doubts,
             unit: history.unit,
@@ -290,13 +290,14 @@ impl Comparison {
 }
 
 fn compare(
-    parameter: &str,
+    history: &History,
     statistics: &[StatisticRow],
     labels: &BTreeMap<String, String>,
     problems: &BTreeMap<String, String>,
 ) -> Vec<Comparison> {
     let mut groups = BTreeMap::<_, Vec<SiteValue>>::new();
-    let rows = statistics.iter().filter(|row| row.parameter == parameter);
+    let rows = statistics.iter().filter(|row| row.parameter == history.parameter);
+    let with_gaps = history.sites_with_gaps();
     let excluded = Verdict::NotReferenceMethod.name();
     let judged = rows.clone().filter(|row| !row.level_unit.is_empty() && row.reason != excluded);
     let judged_sites = BTreeSet::from_iter(judged.map(|row| &row.site_id));
@@ -329,7 +330,7 @@ fn compare(
         sites.retain(|site| seen.insert(site.label.clone()));
         let fullest = sites.iter().map(|site| site.completeness).fold(0.0, f64::max);
         for site in &mut sites {
-            let has_days = site.completeness >= COMPARABLE_SHARE_MIN * fullest;
+            let has_days = site.completeness >= COMPARABLE_SHARE_MIN * fullest && !with_gaps.contains(site.id.as_str());
             site.is_comparable = has_days && site.value.is_some() && !problems.contains_key(&site.id);
         }
         sites.sort_by(|a, b| b.is_comparable.cmp(&a.is_comparable).then(descending(a.value, b.value)));

@@ -1,7 +1,7 @@
 //! Selects the monthly means of the sites, and combines them into one series for the area.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use overlay_air_rules::health::CLEAN_AIR;
 use overlay_air_rules::month::Month;
@@ -80,6 +80,22 @@ impl History {
             site.months = full_months(&totals.remove(id.as_str()).unwrap_or_default());
         }
         Some(History { parameter: parameter.to_owned(), year, unit: unit.clone(), peak: peak.clone(), sites })
+    }
+
+    /// Returns the IDs of the sites that lack a month of the year which most sites have. It may have been that of the smoke.
+    pub fn sites_with_gaps(&self) -> BTreeSet<&str> {
+        let mut counts = BTreeMap::<Month, usize>::new();
+        for month in self.sites.values().flat_map(|site| site.months.keys()) {
+            *counts.entry(*month).or_default() += 1;
+        }
+        counts.retain(|month, count| month.first().ymd().0 == self.year && 2 * *count > self.sites.len());
+        let mut ids = BTreeSet::new();
+        for (id, site) in &self.sites {
+            if counts.keys().any(|month| !site.months.contains_key(month)) {
+                ids.insert(id.as_str());
+            }
+        }
+        ids
     }
 
     /// Returns the months of the year in which single sites differed most from the others.
@@ -203,6 +219,15 @@ mod tests {
             let totals = (0..).zip(days).map(|(index, days)| (month(index), (1.0, days))).collect();
             assert_eq!(full_months(&totals).len(), expected, "{days:?}");
         }
+    }
+
+    #[test]
+    fn only_a_month_of_the_year_that_most_sites_have_is_a_gap() {
+        let mut history = History { year: 2021, ..History::default() };
+        for (id, indices) in [("a", 0..24), ("b", 0..23), ("c", 12..23), ("d", 13..23)] {
+            history.sites.insert(id.to_owned(), SiteHistory { months: seasons(indices, 10.0), highest: None });
+        }
+        assert_eq!(history.sites_with_gaps(), BTreeSet::from(["d"]));
     }
 
     #[test]
