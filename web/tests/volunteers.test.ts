@@ -215,8 +215,12 @@ async function addHistory(page: Page, cluster: Cluster) {
       .getByLabel("Files of this")
       .setInputFiles({ name, mimeType: "text/csv", buffer: Buffer.from(`${lines.join("\n")}\n`) });
   await button(page, "Add history").click();
-  await choose("both.csv", ["time,sensor,pm25_atm_a", "2024-05-01 12:00,a,7", "2024-05-01 12:00,b,8"]);
+  // The second sensor begins after the rows that a preview shows.
+  const first = Array.from({ length: 20 }, (_, minute) => `2024-05-01 12:${minute + 10},a,7`);
+  await choose("both.csv", ["time,sensor,pm25_atm_a", ...first, "2024-05-01 13:00,b,8"]);
   await expect(page.getByRole("dialog").getByRole("alert")).toContainText("several sensors");
+  await choose("other.csv", ["time,sensor,pm25_atm_a", ...first]);
+  await expect(page.getByRole("dialog").getByRole("alert")).toContainText("the sensor a.");
   const hours = [0, 1, 2].map((hour) => `2024-06-01T1${hour}:00:00Z,50,9,9.2`);
   await choose("100001 60-Minute Average.csv", ["time_stamp,humidity,pm2.5_atm_a,pm2.5_atm_b", ...hours]);
   await expect(page.getByRole("dialog")).toContainText("9 readings");

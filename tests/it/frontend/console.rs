@@ -123,6 +123,7 @@ async fn system_tables_do_not_hide_tables_of_the_same_name() {
     let preview = post(address, path, &operator, "id,size\nx,1\ny,2\n").await.json();
     assert_eq!(preview["first_rows"][1], json!(["y", null, "7", "rack"]), "{preview}");
     assert_eq!(preview["preview"], json!(["Range of size: 1 to 1", "Range of n: 7 to 7"]));
+    assert_eq!(preview["varying_columns"], json!(["id"]));
     assert_eq!(get_json::<Vec<Value>>(address, "/api/v1/tables").await.len(), 8, "only observations and its views");
     assert_eq!(post(address, "/api/v1/tables/nodes", &operator, "id,size\nx,1\ny,2\n").await.json()["version"], 1);
     assert_eq!(get_json::<Value>(address, "/api/v1/tables").await[1]["columns"][1]["name"], "size");

@@ -9,8 +9,6 @@ export interface ClusterSnapshot {
   /** The reason why `reported_by` has no majority, if it has none. */
   no_majority: string | null;
   faults: boolean;
-  /** The limit on the memory of the plans of `reported_by`, or 0 if it is unknown. */
-  memory_bytes_max: number;
   strategies: Strategies;
   nodes: NodeSnapshot[];
   links: LinkSnapshot[];
@@ -216,6 +214,7 @@ export interface UploadReport extends Omit<TableDescription, "name" | "type" | "
   assumptions: string[];
   formats: string[];
   columns: (Column & { is_added: boolean })[];
+  varying_columns: string[];
   first_rows: (string | null)[][];
   preview: string[];
   rows_accepted: number;

@@ -11,15 +11,17 @@ import { Loading, Notice } from "../../ui/content";
 import { Checkbox } from "../../ui/controls";
 import { FormError } from "../../ui/form";
 import type { SiteProps } from "./sensors";
-import { siteLabel } from "./sites";
+import { loadSites, siteLabel, type Site } from "./sites";
 
 export function AddHistory({ network, site, onChange, onClose }: SiteProps & { onClose: () => void }) {
   const [files, setFiles] = useState<File[]>([]);
   const [skip_invalid, setSkipsInvalid] = useState(false);
   const key = files.map(({ name, size, lastModified }) => [name, size, lastModified]).join();
   const { data: previews, error } = useRequest(key || null, async (signal) => {
+    const sites = await loadSites(network.name, signal);
+    const others = sites.filter(({ site_id }) => site_id !== site.site_id);
     const previews = [];
-    for (const file of files) previews.push(await preview(network, site.site_id, file, signal));
+    for (const file of files) previews.push(await preview(network, site.site_id, others, file, signal));
     return previews;
   });
   const invalid = previews?.reduce((total, { rejected }) => total + rejected, 0) ?? 0;
@@ -54,25 +56,41 @@ export function AddHistory({ network, site, onChange, onClose }: SiteProps & { o
       {invalid > 0 && (
         <Checkbox label={`Skip ${count(invalid, "invalid row")}`} checked={skip_invalid} onChange={setSkipsInvalid} />
       )}
-      <p class="hint">
-        {site.is_public
-          ? "This sensor is public, so its history will be too."
-          : "This sensor is not public, and neither is its history."}
-      </p>
+      <p class="hint">{describePrivacy(site)}</p>
     </ActionDialog>
   );
 }
 
+function describePrivacy({ is_public, listing, first_utc }: Site): string {
+  if (is_public) return "This sensor is public, so its history will be too.";
+  if (listing === "listed") return "This sensor has been public, so its history may be too.";
+  if (listing === "waiting" && !first_utc) {
+    return "This sensor has no readings yet. If the files are from a public archive, it becomes public.";
+  }
+  return "This sensor is not public, and neither is its history.";
+}
+
 /** Reads a file without storing it, and returns the options that give its rows to a site. */
-async function preview({ name, site_column }: Network, site_id: string, file: File, signal: AbortSignal) {
+async function preview(
+  { name, site_column }: Network,
+  site_id: string,
+  others: Site[],
+  file: File,
+  signal: AbortSignal,
+) {
   const report = await upload(name, file, { dry_run: true, skip_invalid: true }, signal);
   const column = report.layout ? "site_id" : site_column;
-  const position = report.columns.findIndex(({ name }) => name === column);
-  if (new Set(report.first_rows.map((row) => row[position])).size > 1) {
-    throw new Error(`${file.name} has the readings of several sensors. Import it under Engine, Tables.`);
+  const refusal = (whose: string) =>
+    new Error(`${file.name} has the readings of ${whose}. Import it under Engine, Tables.`);
+  if (column && report.varying_columns.includes(column)) throw refusal("several sensors");
+  // A publisher has IDs of its own, which are replaced. The rows of another site must not take this one's privacy.
+  const named = report.first_rows[0]?.[report.columns.findIndex(({ name }) => name === column)];
+  if (named && named !== site_id && (!report.layout || others.some((other) => other.site_id === named))) {
+    throw refusal(`the sensor ${named}`);
   }
+  if (!column && others.length > 0) throw refusal("a table that cannot name a sensor");
   const options = {
-    constant: column ? `${column}=${site_id}` : undefined,
+    constant: column && named !== site_id ? `${column}=${site_id}` : undefined,
     // A publisher's layout defines its own times.
     time_zone: report.layout ? undefined : timeZone.value,
   };

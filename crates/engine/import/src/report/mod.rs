@@ -49,6 +49,9 @@ pub struct Report {
     /// In a dry run, lines of text with the skipped lines, and each column's range and unparsed values.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub preview: Vec<String>,
+    /// In a dry run, the columns of numbers, times or text that have different values in the accepted rows.
+    #[serde(skip)]
+    pub varying_columns: Vec<String>,
     /// The name of the time column.
     pub time: Option<String>,
     /// The time zone that was assumed for times without one. `None` if there were no such times.

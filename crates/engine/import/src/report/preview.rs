@@ -1,13 +1,15 @@
 //! Describes what only a dry run shows: the skipped lines, and the values of each column.
 
 use arrow::array::{Array, ArrayRef, new_empty_array};
-use arrow::compute::{SortOptions, concat, sort_limit};
+use arrow::compute::{SortOptions, cast, concat, sort_limit};
+use arrow::datatypes::DataType;
 
 use super::summary::Summary;
 use crate::Error;
 use crate::convert::Target;
 use crate::read::Inputs;
 use crate::rejects::shorten;
+use crate::sql_types::is_string;
 use crate::strings::display_value;
 
 /// The number of files whose skipped lines are shown, and the number of lines that are shown of each part of one.
@@ -15,7 +17,7 @@ const FILES_MAX: usize = 3;
 const LINES_MAX: usize = 40;
 
 impl Summary<'_> {
-    /// Fills in [`crate::Report::preview`], given the [`ends`] of each column.
+    /// Fills in [`crate::Report::preview`] and [`crate::Report::varying_columns`], given the [`ends`] of each column.
     pub fn add_preview(&mut self, inputs: &Inputs, targets: &[Target], ends: &[ArrayRef]) {
         let shown = &mut self.report.preview;
         for file in inputs.files.iter().take(FILES_MAX) {
@@ -26,6 +28,12 @@ impl Summary<'_> {
             }
         }
         for (target, ends) in targets.iter().zip(ends).filter(|(_, ends)| !ends.is_empty()) {
+            if display_value(ends, 0) != display_value(ends, 1) {
+                self.report.varying_columns.push(target.name.clone());
+            }
+            if is_string(ends.data_type()) {
+                continue;
+            }
             let name = if target.is_time { "Time range".to_owned() } else { format!("Range of {}", target.name) };
             shown.push(format!("{name}: {} to {}", display_value(ends, 0), display_value(ends, 1)));
         }
@@ -35,9 +43,11 @@ impl Summary<'_> {
     }
 }
 
-/// Returns the least and the greatest number or time of a column, or an empty array if it has none.
+/// Returns the least and the greatest number, time or text of a column, or an empty array if it has none.
 pub fn ends(column: &ArrayRef) -> Result<ArrayRef, Error> {
-    let is_ordered = column.data_type().is_numeric() || column.data_type().is_temporal();
+    let is_text = is_string(column.data_type());
+    let column = &if is_text { cast(column, &DataType::Utf8)? } else { ArrayRef::clone(column) };
+    let is_ordered = is_text || column.data_type().is_numeric() || column.data_type().is_temporal();
     if !is_ordered || column.null_count() == column.len() {
         return Ok(new_empty_array(column.data_type()));
     }

@@ -91,6 +91,7 @@ async fn serve_upload(frontend: &HttpFrontend, head: &Parts, body: Body) -> Resu
         "formats": report.formats,
         "columns": report.columns,
         "first_rows": report.first_rows,
+        "varying_columns": report.varying_columns,
         "preview": report.preview,
         "time": report.time,
         "key": report.key,
