@@ -7,7 +7,7 @@ import { button, expect, region, seriousViolations, test } from "./fixtures";
 
 test("shows the timeout and the retry after a cut, and the missing data after a split", async ({ page }) => {
   const pending = new Set<Request>();
-  page.on("request", (request) => /\/v1\/(query\?|tables)/.test(request.url()) && pending.add(request));
+  page.on("request", (request) => /\/v1\/(time-zone|tables)/.test(request.url()) && pending.add(request));
   page.on("response", (response) => pending.delete(response.request()));
   page.on("requestfailed", (request) => pending.delete(request));
   const run = async (cluster: Cluster) => {
