@@ -172,7 +172,7 @@ export function AlertDialog({ alerts, edited, onSave, onClose }: AlertDialogProp
           />
         </label>
       ) : tables.length === 0 ? (
-        <p class="hint">This needs the readings of a sensor. Add a device on the Sensors page first.</p>
+        <p class="hint">This needs the readings of a sensor. Add one under Sensors first.</p>
       ) : (
         <div class="fields">
           {(tables.length > 1 || tables[0] !== table) && (
