@@ -53,7 +53,7 @@ def test_a_week_is_compared_with_the_outdoor_sites_nearby(cluster):
     assert [(hour["utc_s"], hour["neighbours"]) for hour in week["hours"]] == expected
     mean = statistics.mean(map(level, range(HOURS - 24, HOURS)))
     assert week["channels"] == pytest.approx({"a": 0, "b": mean, "neighbours": mean + 2.5, "recommended": "B"})
-    assert week["readings"] == 2 * HOURS
+    assert week["days_max"] is None
     assert call(cluster, "week/air?site_id=nowhere&parameter=pm25", cluster.admin) == 400
 
 

@@ -4,7 +4,6 @@ import { ChartScatter } from "lucide-preact";
 import { read, versionOf } from "../../api/networks";
 import { timeZone } from "../../api/timeZone";
 import type { Network } from "../../api/types";
-import { viewDays } from "../../api/viewDays";
 import { count } from "../../lib/format";
 import { useRequest } from "../../lib/hooks";
 import { route, setParams } from "../../lib/router";
@@ -20,22 +19,21 @@ interface CalibrationProps {
   networks: Network[];
   site: Site;
   parameter: string;
-  /** The number of the site's readings, of all parameters. */
-  readings: number;
+  /** The most days to compare at once, unless all fit. */
+  daysMax: number | null;
 }
 
-export function Calibration({ network, networks, site, parameter, readings }: CalibrationProps) {
+export function Calibration({ network, networks, site, parameter, daysMax }: CalibrationProps) {
   const { params } = route.value;
   const table = network.name;
   const to = validDay(params.to);
   const { site_id } = site;
   const lastSeen_ms = Date.parse(site.last_seen ?? "");
-  const daysMax = viewDays(readings / site.parameters.length, lastSeen_ms - Date.parse(site.first_utc ?? ""));
   const lastDay = Math.min(
     to ? Date.parse(to) : Infinity,
     wallClock(Math.min(lastSeen_ms, Date.now()), timeZone.value),
   );
-  const usualFrom = isFinite(daysMax) ? dateTime(lastDay - (daysMax - 1) * DAY_MS).slice(0, 10) : "";
+  const usualFrom = daysMax ? dateTime(lastDay - (daysMax - 1) * DAY_MS).slice(0, 10) : "";
 
   const version = versionOf(network);
   const stored = useRequest(
@@ -119,7 +117,7 @@ export function Calibration({ network, networks, site, parameter, readings }: Ca
           {day("First day", "from", validDay(params.from))}
           {day("Last day", "to", choice.to)}
         </div>
-        {usualFrom && (
+        {daysMax && (
           <p class="hint">
             Comparing from {choice.from}. The node has memory for about {count(daysMax, "day")} of this site at a time.
           </p>

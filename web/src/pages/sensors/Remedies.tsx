@@ -46,7 +46,7 @@ export function Remedies(props: Props) {
   );
   const retirement = remedy(
     "Retire",
-    "The sensor leaves the public page and the alerts. Its readings stay. To bring it back, edit its status.",
+    `The sensor leaves the public page and the alerts. Its readings stay. To bring it back, ${site.listing === "withdrawn" ? "give it the status private again" : "edit its status"}.`,
     () => retire(table, site_id),
   );
   const channel = <Button onClick={() => setChoosing(true)}>Choose a channel</Button>;
@@ -90,7 +90,7 @@ function ChannelDialog({ from_utc, onClose, ...props }: Props & { from_utc: stri
   let recommendation = `Channel ${channels?.recommended} is closer to the neighbours, so it is recommended.`;
   if (!channels?.recommended) {
     const cause = channels?.neighbours
-      ? "Neither is clearly closer to the neighbours"
+      ? "The neighbours do not show which one works"
       : "No neighbour can confirm either";
     recommendation = `${cause}. Beware of the lower one: a blocked channel would hide smoke.`;
   }

@@ -70,7 +70,7 @@ function Parts(all: PageProps & SiteProps & { device: ComponentChildren }) {
 
   if (params.tab === "calibration") {
     if (!week.data) return <Pending request={week} what="the readings" />;
-    return <Calibration {...{ network, networks, site, parameter }} readings={week.data.readings} />;
+    return <Calibration {...{ network, networks, site, parameter }} daysMax={week.data.days_max} />;
   }
   return (
     <>

@@ -48,8 +48,8 @@ type Value = number | null;
 
 /** The week that ends with the last reading of a sensor. */
 export interface Week {
-  /** Of all time. */
-  readings: number;
+  /** The most days to request at once, unless all fit. */
+  days_max: number | null;
   hours: { utc_s: number; unit: string | null; status: string; raw: Value; value: Value; neighbours: Value }[];
   channels: { a: Value; b: Value; neighbours: Value; recommended: "A" | "B" | null } | null;
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use overlay_air_rules::area::distance_km;
-use overlay_air_rules::health::SERIES_DAYS;
+use overlay_air_rules::health::{CLEAN_AIR, SERIES_DAYS};
 use overlay_air_rules::names::parameter_name;
 use overlay_air_rules::neighbours::{NEIGHBOUR_KM, NEIGHBOURS_MAX};
 use overlay_core::quote::literal;
@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::cluster::Cluster;
 use super::error::{OperationError, Result};
+use super::series::days_max;
 use super::site::{self, Site};
 use super::tables::Tables;
 use crate::model::site_tables::OUTDOOR;
@@ -47,8 +48,8 @@ pub struct Problem {
 /// The week that ends with the last reading of a site.
 #[derive(Debug, Default, Serialize)]
 pub struct Week {
-    /// The number of all its readings, of any time and parameter. It is 0 if the network has lost readings.
-    pub readings: u64,
+    /// The most days of one parameter to request at once. `None` if all fit, or if the network has lost readings.
+    pub days_max: Option<f64>,
     /// In order of time.
     pub hours: Vec<Hour>,
     /// Present if the sensor has two channels.
@@ -80,7 +81,8 @@ pub struct Channels {
     pub a: Option<f64>,
     pub b: Option<f64>,
     pub neighbours: Option<f64>,
-    /// The channel that is clearly closer to the neighbours, if one is.
+    /// The channel that is clearly closer to the neighbours, if one is. One that reads too little to show that it works
+    /// is never recommended over a higher one.
     pub recommended: Option<Channel>,
 }
 
@@ -90,6 +92,14 @@ struct NeighbourHour {
     unit: Option<String>,
     value: f64,
     uncalibrated: Option<f64>,
+}
+
+/// All readings of a site, of any parameter.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Extent {
+    readings: f64,
+    span_s: f64,
 }
 
 /// Returns the problems of a table's network.
@@ -130,11 +140,18 @@ pub async fn time_zone(cluster: &dyn Cluster, table: &str) -> Result<Option<Stri
     Ok(None)
 }
 
-/// Returns the last week of a parameter at the site with the ID `site_id`.
+/// Returns the last week of a parameter at the site with the ID `site_id`. `memory_bytes_max` is the limit of the node's
+/// queries.
 ///
 /// # Errors
 /// Fails if the network has no views, or not that site.
-pub async fn week(cluster: &dyn Cluster, table: &str, site_id: &str, parameter: &str) -> Result<Week> {
+pub async fn week(
+    cluster: &dyn Cluster,
+    table: &str,
+    site_id: &str,
+    parameter: &str,
+    memory_bytes_max: u64,
+) -> Result<Week> {
     let tables = Tables::find(cluster, table)?;
     let sites = site::list(cluster, table, None).await?;
     let Some(site) = sites.iter().find(|site| site.site_id == site_id) else {
@@ -169,9 +186,15 @@ pub async fn week(cluster: &dyn Cluster, table: &str, site_id: &str, parameter: 
             hour.uncalibrated_neighbours = median.uncalibrated;
         }
     }
-    let count = format!("SELECT sum(readings + flagged)::bigint FROM {} WHERE site_id = {id}", tables.view("sites"));
-    let readings = if site.is_partial { None } else { cluster.value(count).await? };
-    Ok(Week { readings: readings.unwrap_or(0), channels: compare_channels(&hours), hours })
+    let sql = format!(
+        "SELECT sum(readings + flagged)::float8 AS readings, to_unixtime({end}) - to_unixtime(min(first_utc)) AS span_s
+        FROM {} WHERE site_id = {id}",
+        tables.view("sites")
+    );
+    let extent: Option<Extent> = if site.is_partial { None } else { cluster.rows(sql).await?.pop() };
+    let Extent { readings, span_s } = extent.unwrap_or_default();
+    let days_max = days_max(readings / site.parameters.len().max(1) as f64, 1000.0 * span_s, memory_bytes_max);
+    Ok(Week { days_max, channels: compare_channels(&hours), hours })
 }
 
 /// Returns the IDs of the nearest outdoor sites.
@@ -206,10 +229,13 @@ fn compare_channels(hours: &[Hour]) -> Option<Channels> {
         Some((own, theirs)) if own > 0.0 && theirs > 0.0 => own.max(theirs) / own.min(theirs),
         _ => f64::INFINITY,
     });
-    let closer = if factor_a <= factor_b { Channel::A } else { Channel::B };
+    let (closer, own, other) = if factor_a <= factor_b { (Channel::A, a, b) } else { (Channel::B, b, a) };
+    // A blocked channel resembles clean neighbours, while the other may see smoke that they do not.
+    let may_be_blocked = own < Some(CLEAN_AIR) && own < other;
     let least = factor_a.min(factor_b);
     // On a logarithmic scale, the other channel must be at least twice as far.
-    let recommended = (least <= AGREEMENT_FACTOR_MAX && least * least < factor_a.max(factor_b)).then_some(closer);
+    let is_clear = least <= AGREEMENT_FACTOR_MAX && least * least < factor_a.max(factor_b);
+    let recommended = (is_clear && !may_be_blocked).then_some(closer);
     a.or(b).is_some().then_some(Channels { a, b, neighbours, recommended })
 }
 
@@ -231,6 +257,11 @@ mod tests {
             (30.0, Some(350.0), Some(100.0), None),
             (10.0, Some(10.0), Some(10.0), None),
             (0.0, Some(4.0), Some(0.0), None),
+            // In clean air, nothing shows that the lower channel works.
+            (0.8, Some(150.0), Some(2.0), None),
+            (150.0, Some(3.9), Some(3.9), None),
+            (150.0, Some(4.0), Some(3.9), Some(Channel::B)),
+            (0.1, Some(2.0), Some(2.0), Some(Channel::B)),
             (9.0, None, Some(10.0), Some(Channel::A)),
             (9.0, Some(30.0), None, None),
         ] {

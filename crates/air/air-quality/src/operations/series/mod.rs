@@ -20,6 +20,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 pub use self::overview::SITES_MAX;
+pub(super) use self::overview::days_max;
 use self::parameters::{Columns, Parameter};
 pub use self::selection::STEPS_MAX;
 use self::selection::{LABEL_BYTES_MAX, Period, Selection, Step};

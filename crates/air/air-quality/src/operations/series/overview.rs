@@ -101,7 +101,7 @@ pub async fn load(selection: &Selection<'_>, memory_bytes_max: u64) -> Result<Ov
 }
 
 /// Returns the most days that the views should read at once of a site with `rows` in `span_ms`, unless all fit.
-fn days_max(rows: f64, span_ms: f64, memory_bytes_max: u64) -> Option<f64> {
+pub fn days_max(rows: f64, span_ms: f64, memory_bytes_max: u64) -> Option<f64> {
     let rows_max = memory_bytes_max as f64 / LIMIT_BYTES_PER_ROW;
     let days = (span_ms / 1000.0 / DAY_S as f64).max(1.0);
     (rows > rows_max).then(|| (rows_max / ROWS_PER_DAY_MIN.max(rows / days)).floor().max(1.0))

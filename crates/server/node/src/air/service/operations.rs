@@ -129,10 +129,10 @@ async fn dispatch(
     arguments: Value,
     console: ConsoleFiles,
 ) -> Result<Value, OperationError> {
+    let membership = &cluster.writer.node.membership;
+    let memory_bytes_max = membership.config().limits.memory_bytes_max;
     Ok(match operation {
         Operation::Series => {
-            let membership = &cluster.writer.node.membership;
-            let memory_bytes_max = membership.config().limits.memory_bytes_max;
             let request: series::Request = parse(arguments)?;
             Box::pin(request.run(cluster, table, membership.unix_ms(), memory_bytes_max)).await?
         }
@@ -166,7 +166,8 @@ async fn dispatch(
         Operation::TimeZone => json!(sensors::time_zone(cluster, table).await?),
         Operation::Week => {
             let Filter { parameter, site_id } = parse(arguments)?;
-            json!(sensors::week(cluster, table, &site_id.unwrap_or_default(), &parameter.unwrap_or_default()).await?)
+            let [site_id, parameter] = [site_id, parameter].map(Option::unwrap_or_default);
+            json!(sensors::week(cluster, table, &site_id, &parameter, memory_bytes_max).await?)
         }
         Operation::ListJobs => json!(network_jobs::send(client, ObjectRequest::ListJobs).await?),
         Operation::ChangeJobs => {
