@@ -12,11 +12,10 @@ use overlay_core::jurisdiction::Jurisdiction;
 
 use super::area::{Position, is_wide};
 use super::days::{Day, Exceedance, SiteDays, by_date, count_above, site_days};
-use super::descending;
 use super::doubts::{self, Doubt, DoubtfulDay};
 use super::request::Request;
 use super::rows::{Adjustments, DayRow, HourGroup};
-use super::selection::{commonest_unit, omit_by_status, scale_to, site_labels, site_names};
+use super::selection::{commonest_unit, descending, omit_by_status, scale_to, site_labels, site_names};
 use crate::operations::calibration::{Calibration, format_utc};
 
 /// The share of a period that a figure must cover to describe it, as for a quarter in 40 CFR 50, appendix N.

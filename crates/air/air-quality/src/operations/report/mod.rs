@@ -13,7 +13,6 @@ mod selection;
 pub mod wind;
 pub mod year;
 
-use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
 use overlay_air_rules::HOUR_S;
@@ -28,6 +27,7 @@ pub use self::doubts::DoubtfulDay;
 pub use self::figures::{COVERED_SHARE_MIN, Calibrated, Report, Site};
 pub use self::request::Request;
 use self::rows::Adjustments;
+use self::selection::descending;
 use super::calibration::format_utc;
 use super::cluster::Cluster;
 use super::error::{OperationError, Result};
@@ -237,11 +237,6 @@ fn number_sites(pollutants: &mut [Report]) {
         let next = numbers.len() + 1;
         site.label = format!("Site {}", numbers.entry(site.id.clone()).or_insert(next));
     }
-}
-
-/// Orders figures from the highest, with missing ones last.
-fn descending(a: Option<f64>, b: Option<f64>) -> Ordering {
-    b.unwrap_or(f64::MIN).total_cmp(&a.unwrap_or(f64::MIN))
 }
 
 /// Returns the months to try, in order, if the one before `newest` has no complete day or is not over.

@@ -1,5 +1,6 @@
-//! Selects the sites that a report may show, and the unit in which it compares them.
+//! Selects the sites that a report may show, and the unit and the order in which it compares them.
 
+use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 
 use overlay_air_rules::units::Unit;
@@ -108,4 +109,9 @@ pub fn site_labels(names: &BTreeMap<String, String>) -> BTreeMap<String, String>
         labels.insert(id.clone(), label);
     }
     labels
+}
+
+/// Orders figures from the highest, with missing ones last.
+pub fn descending(a: Option<f64>, b: Option<f64>) -> Ordering {
+    b.unwrap_or(f64::MIN).total_cmp(&a.unwrap_or(f64::MIN))
 }

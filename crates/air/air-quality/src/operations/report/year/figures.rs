@@ -9,11 +9,11 @@ use overlay_core::jurisdiction::Jurisdiction;
 
 use super::history::{History, Series, combine};
 use super::rows::{Rows, StatisticRow};
+use crate::operations::report::area::Cells;
 use crate::operations::report::request::Request;
 use crate::operations::report::rows::HiddenSite;
-use crate::operations::report::selection::site_labels;
+use crate::operations::report::selection::{descending, site_labels};
 use crate::operations::report::wind::Wind;
-use crate::operations::report::{Cells, descending};
 
 /// The share of the most complete site's data that another needs, so that both describe nearly the same days.
 const COMPARABLE_SHARE_MIN: f64 = 0.9;
