@@ -11,7 +11,7 @@ The new directory is named after the program's version. Commit it, and never cha
     secrets.json    the secrets of its tokens, which are valid nowhere else
 
 All data is made up. Nothing may expire, so tokens have no expiry, and tables no retention period.
-Commit 9fe1c27d wrote `0.2.0/`, without `fill_town`.
+A function that names a release did not run for the earlier ones.
 """
 
 import json
@@ -71,6 +71,7 @@ def fill(cluster):
     cluster.run("sql", "CREATE VIEW peaks AS SELECT sensor, max(pm25) AS pm25 FROM air GROUP BY sensor")
     cluster.run("alert", "add", "smoke", "--table", "air", "--aqi", "101")
     fill_town(cluster)
+    fill_village(cluster)
     cluster.run("backup", "backup")
 
     # The backup has flushed the log. An update and a new row now stay in it.
@@ -89,6 +90,18 @@ def fill_town(cluster):
     cluster.run("network", "town", "--add", "archive")
     cluster.run("network", "town", "--jurisdiction", "uk", "--limits", "limits.csv")
     cluster.run("notify", "set", "--smtp", "smtp.example.org", "--from", "air@example.org")
+
+
+def fill_village(cluster):
+    """Creates a public list with a site in each state, and a paused alert for one site. Both are new in 0.4.0."""
+    (cluster.dir / "village.csv").write_text("time,sensor,pm25\n2024-06-01T00:00Z,well,5\n2024-06-01T00:00Z,mill,6\n")
+    cluster.run("import", "village.csv")
+    cluster.run("table", "declare", "village", "--site", "sensor", "--value", "pm25", "--duration", "1h", "--checked")
+    cluster.run("site", "village", "--accept", "well", "mill")
+    cluster.run("site", "village", "mill", "--status", "private")
+    cluster.run("sql", "INSERT INTO village (time, sensor, pm25) VALUES ('2024-06-01T00:00Z', 'barn', 7)")
+    cluster.run("alert", "add", "well", "--table", "village", "--aqi", "101", "--site", "well")
+    cluster.run("alert", "pause", "well", "--until", "2100-01-01 00:00")
 
 
 def main(program):

@@ -29,9 +29,7 @@ async fn opens_the_state_of_every_release() {
         assert_eq!(rows(&sandbox, HOME_READINGS), ["20", "21", "23", "24"]);
         assert_eq!(rows(&sandbox, "SELECT task FROM \"visits@1\" ORDER BY id"), ["install", "clean", "repair"]);
         check_tables(&sandbox);
-        if release != OLDEST_RELEASE {
-            check_town(&sandbox);
-        }
+        check_later_features(&sandbox, &release);
         check_devices_and_public_page(&sandbox).await;
         sandbox.run_expecting(&["table", "undo", "visits", "3"], 0, &[]);
         let log = fs::read_to_string(sandbox.path("logs/A.log")).unwrap();
@@ -54,9 +52,7 @@ async fn restores_the_backup_of_every_release() {
         sandbox.run_expecting(&["restore", "backup"], 0, &[]);
         assert_eq!(rows(&sandbox, HOME_READINGS), ["20", "21", "22"]);
         check_tables(&sandbox);
-        if release != OLDEST_RELEASE {
-            check_town(&sandbox);
-        }
+        check_later_features(&sandbox, &release);
         check_devices_and_public_page(&sandbox).await;
         sandbox.run_expecting(&["backup", "backup"], 0, &[]);
     }
@@ -152,11 +148,32 @@ fn check_tables(sandbox: &TestSandbox) {
     assert_eq!(alerts[0]["template"], json!({ "kind": "aqi", "index": "us", "lowest": 101 }));
 }
 
+/// Checks what the oldest release could not store.
+fn check_later_features(sandbox: &TestSandbox, release: &str) {
+    let numbers: Vec<u32> = release.split('.').map(|number| number.parse().unwrap()).collect();
+    if numbers >= vec![0, 3, 0] {
+        check_town(sandbox);
+    }
+    if numbers >= vec![0, 4, 0] {
+        check_village(sandbox);
+    }
+}
+
 /// Checks the network with its jurisdiction and limit, and the settings of notifications.
 fn check_town(sandbox: &TestSandbox) {
     let goal = "SELECT site_id, jurisdiction, verdict FROM town_annual WHERE limit_name = 'goal' ORDER BY 1";
     assert_eq!(rows(sandbox, goal), ["bridge,uk,exceeded", "square,uk,"]);
     assert!(sandbox.run_expecting(&["notify", "show"], 0, &[]).contains("smtp.example.org"));
+}
+
+/// Checks the public list, and the site and the pause of an alert.
+fn check_village(sandbox: &TestSandbox) {
+    let listings = rows(sandbox, "SELECT site_id, listing FROM village_site_states ORDER BY 1");
+    assert_eq!(listings, ["barn,waiting", "mill,withdrawn", "well,listed"]);
+    let alert = &run_json(sandbox, &["alert", "list", "--json"])[1];
+    assert_eq!(alert["sites"], json!(["well"]));
+    // 2100-01-01 00:00 UTC
+    assert_eq!(alert["paused_until"], 4_102_444_800_000_u64);
 }
 
 /// Writes present readings with the stored tokens, because the page shows only the last week.
