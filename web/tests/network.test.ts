@@ -143,11 +143,17 @@ test("the sites and steps of a network come from summaries", async ({ page, open
 
   await open("air?table=dense");
   await expect(items(page, "Sites")).toHaveText([/^roof/]);
-  const { queries } = await cluster.snapshot();
   for (const pattern of [/^SELECT "group key" AS key/, /^SELECT \* FROM \(SELECT date_trunc\('hour', start/]) {
-    const { id } = queries.find(({ statement }) => pattern.test(statement))!;
-    const detail: QueryDetail = await (await fetch(`${cluster.url}/api/v1/queries/${id}`)).json();
-    const plan = detail.plan.map(({ operator, details }) => `${operator} ${details}`).join("\n");
+    // The list can appear before the steps are planned, and a cached result has no plan.
+    const readPlan = async () => {
+      const { queries } = await cluster.snapshot();
+      const query = queries.find(({ statement, cached }) => !cached && pattern.test(statement));
+      if (!query) return "";
+      const detail: QueryDetail = await (await fetch(`${cluster.url}/api/v1/queries/${query.id}`)).json();
+      return detail.plan.map(({ operator, details }) => `${operator} ${details}`).join("\n");
+    };
+    let plan = "";
+    await expect.poll(async () => (plan = await readPlan())).not.toBe("");
     const scans = plan.match(/OverlayScanExec.*partitions=[1-9].*/g) ?? [];
     expect(scans, plan).not.toEqual([]);
     for (const scan of scans) expect(scan).toContain("summaries");
