@@ -19,7 +19,7 @@ use crate::operations::report::{COVERED_SHARE_MIN, Cells, Day, Exceedance, Month
 
 const WEEKDAYS: [&str; 7] = ["Mon", "Tue", "Wed", "Thu", "Fri", "Sat", "Sun"];
 
-/// Puts a month into words and pictures.
+/// Formats the figures of a month as an outline.
 pub fn outline(report: &MonthReport) -> Outline {
     let MonthReport { pollutants, cells, .. } = report;
     let mut hints = Vec::new();

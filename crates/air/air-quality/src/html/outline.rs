@@ -13,7 +13,7 @@ pub const TITLE: &str = "Air quality report";
 const BAR_SCALE_MIN: f64 = 1.25;
 const BAR_SCALE_MAX: f64 = 20.0;
 
-/// A report in words and pictures.
+/// The content of a monthly or yearly report, formatted for the page and the terminal.
 pub struct Outline {
     /// Advice for the operator. It may name commands, so the page omits it.
     pub hints: Vec<String>,

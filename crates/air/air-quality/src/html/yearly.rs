@@ -14,14 +14,14 @@ use super::{trend, wind};
 use crate::operations::report::Cells;
 use crate::operations::report::year::{Comparison, Outcome, Pollutant, SiteValue, YearReport};
 
-/// What the operator can do about each reason for a missing verdict.
+/// The reasons for a missing verdict that the operator can remove, each with its remedy.
 const REMEDIES: [(&str, &str); 3] = [
     ("unknown unit", "state the unknown unit with `overlay table declare`"),
     ("doubtful sensor", "exclude or confirm the readings of a doubtful sensor with `overlay flag`"),
     ("high readings rejected", "exclude or confirm the rejected readings with `overlay flag`"),
 ];
 
-/// Puts a year into words and pictures.
+/// Formats the figures of a year as an outline.
 pub fn outline(report: &YearReport) -> Outline {
     let mut notices = Vec::new();
     if !report.is_over {
@@ -156,7 +156,7 @@ fn worst_day(pollutant: &Pollutant) -> Option<String> {
     Some(format!("worst day {}", amount(highest, &pollutant.unit)))
 }
 
-/// Returns a `reason` of `TABLE_annual` in words that need no manual.
+/// Returns the text that a report shows for a `reason` of `TABLE_annual`.
 fn explain(reason: &str) -> &str {
     if reason == Verdict::HighReadingsRejected.name() { "rejected readings may have been smoke" } else { reason }
 }

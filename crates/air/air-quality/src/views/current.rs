@@ -74,8 +74,8 @@ pub fn query(table: &str, own_index: AirIndex, arguments: &ViewArguments) -> Res
 
 /// Adds the columns of the warning to `indices`.
 ///
-/// PM10 includes PM2.5, so its index reassures nobody while that of PM2.5 is worse. A filter on `parameter`
-/// therefore cannot skip the others. The advice is for the outdoors, so an indoor site is warned only of a steep rise.
+/// PM10 includes PM2.5, so a warning for PM10 must exceed the categories of both. A filter on `parameter`
+/// therefore cannot skip the other rows. The advice is for the outdoors, so an indoor site is warned only of a steep rise.
 fn with_warnings(index: AirIndex, indices: &str) -> String {
     format!(
         "SELECT site_id, parameter, unit, last_utc, raw, value, value_low, value_high, status, calibration, aqi, category,

@@ -23,7 +23,7 @@ pub const COVERED_SHARE_MIN: f64 = 0.75;
 
 /// The figures of one parameter in one month. Values are in `unit`, and dates and hours in local standard time.
 ///
-/// Of a site that is omitted, it holds nothing but its count in `omitted_sites`.
+/// Omitted sites are counted in `omitted_sites`, and contribute to no other field.
 #[derive(Debug)]
 pub struct Report {
     pub parameter: String,

@@ -53,7 +53,7 @@ pub struct MonthReport {
     pub created_utc: String,
 }
 
-/// What all months of a request are read with.
+/// Reads the months of one request, all with the same adjustments and the same present time.
 struct Reader<'a> {
     cluster: &'a dyn Cluster,
     request: &'a Request,
