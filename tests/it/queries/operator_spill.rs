@@ -248,6 +248,18 @@ async fn memory_of_a_grouping_grows_with_its_groups_and_not_with_its_rows() {
     assert_eq!(cluster.query(sql(statement)).await.unwrap().rows, ["200000|40|324000000"]);
 }
 
+/// The sorts together need a fraction of the limit, but the first needs more than an equal share of it.
+#[tokio::test]
+async fn small_sorts_leave_their_memory_to_a_large_one() {
+    let cluster = start_with_passes("32MiB", "0MiB").await;
+    let mut parts = Vec::new();
+    for last in std::iter::once(100_000).chain(1..16) {
+        parts.push(format!("SELECT row_number() OVER (ORDER BY n * lap) AS place FROM passes WHERE n <= {last}"));
+    }
+    let statement = format!("SELECT count(*), max(place) FROM ({})", parts.join(" UNION ALL "));
+    assert_eq!(cluster.query(sql(&statement)).await.unwrap().ordered_rows, ["300360|300000"]);
+}
+
 /// The sort writes more files than the whole limit could buffer.
 #[tokio::test]
 #[ignore = "long"]

@@ -14,7 +14,7 @@ use datafusion::catalog::{
 };
 use datafusion::error::Result;
 use datafusion::execution::disk_manager::{DiskManagerBuilder, DiskManagerMode};
-use datafusion::execution::memory_pool::FairSpillPool;
+use datafusion::execution::memory_pool::GreedyMemoryPool;
 use datafusion::execution::runtime_env::RuntimeEnvBuilder;
 use datafusion::execution::spill_file::TempFileFactory;
 use datafusion::execution::{SessionState, SessionStateBuilder, TaskContext};
@@ -149,8 +149,9 @@ pub struct Planner {
 impl Planner {
     /// Creates a planner. `memory_bytes_max` limits the total memory of all plans in the process.
     pub fn new(memory_bytes_max: usize, target_partitions: usize, extension: Extension) -> Result<Planner> {
+        // `FairSpillPool` would limit each sort and repartition to an equal share, although they cannot spill without a disk.
         let runtime = RuntimeEnvBuilder::new()
-            .with_memory_pool(Arc::new(FairSpillPool::new(memory_bytes_max)))
+            .with_memory_pool(Arc::new(GreedyMemoryPool::new(memory_bytes_max)))
             .with_disk_manager_builder(DiskManagerBuilder::default().with_mode(DiskManagerMode::Disabled))
             .with_object_store_registry(Arc::new(EmptyStoreRegistry))
             .build_arc()?;

@@ -30,12 +30,10 @@ impl MeteredPool {
             MemoryLimit::Finite(bytes) => size(bytes),
             MemoryLimit::Infinite | MemoryLimit::Unknown => "unlimited".to_owned(),
         };
-        let sharing_note =
-            if reservation.consumer().can_spill() { ", divided equally among all sorts and aggregations" } else { "" };
         format!(
             "out of memory: {operator} needs {} in addition to its current {}; this statement uses {} and all \
-                 statements use {} of {limit} (limits.memory_bytes_max){sharing_note}; raise the limit, or select fewer \
-                 rows, columns or groups",
+                 statements use {} of {limit} (limits.memory_bytes_max); raise the limit, or select fewer rows, columns \
+                 or groups",
             size(additional),
             size(reservation.size()),
             size(self.meter.bytes_held()),

@@ -22,10 +22,7 @@ const QUEUE_SHARE_DIVISOR: usize = 32;
 const PAUSES_MAX: usize = 50;
 const PAUSE: Duration = Duration::from_millis(2);
 
-/// One session's part of the node's memory for plans.
-///
-/// It is a single reservation, because the node's pool divides itself equally among the operators that claim they can
-/// spill. A mesh plan has hundreds of those, one per queue.
+/// One session's part of the node's memory for plans. It is a single reservation, whose peak is recorded.
 #[derive(Debug)]
 pub struct SessionMemory {
     node_pool: Arc<dyn MemoryPool>,
