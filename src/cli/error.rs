@@ -14,7 +14,7 @@ pub struct CliError {
     pub exit: Exit,
     message: String,
     causes: Vec<String>,
-    hint: Option<String>,
+    pub hint: Option<String>,
     /// A final line that reports how many rows were printed before the error.
     trailer: Option<String>,
 }

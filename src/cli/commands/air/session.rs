@@ -43,11 +43,16 @@ impl Session<'_> {
             mistake => return CliError::new(Exit::USAGE, mistake.to_string()),
         };
         let error = CliError::from_failure(&failure, self.client.address());
-        // The usual hint names `--allow-partial`, which these commands do not have.
-        if matches!(failure.reason, Some(Reason::MissingPartitions | Reason::NeverAnnounced)) {
-            return error.hint("this command needs all the data; run `overlay status`, and start the missing nodes");
+        // The usual hints name `--allow-partial` and `--timeout`, which these commands do not have.
+        match failure.reason {
+            Some(Reason::MissingPartitions | Reason::NeverAnnounced) => {
+                error.hint("this command needs all the data; run `overlay status`, and start the missing nodes")
+            }
+            Some(Reason::Deadline | Reason::Timeout) => {
+                error.hint("run `overlay status`; if all nodes respond, raise limits.deadline_s in the configuration")
+            }
+            _ => error,
         }
-        error
     }
 
     fn spec(&self, sql: String) -> QuerySpec {
@@ -104,4 +109,19 @@ pub(super) fn text(value: &Option<String>) -> String {
 /// Formats a cell with all its digits. NULL is empty.
 pub(super) fn number(value: Option<f64>) -> String {
     value.map(|value| format!("{value:?}")).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn hints_name_no_option_of_queries() {
+        let client = Client::new("127.0.0.1:1");
+        let session = Session { client: &client, time_zone: TimeZone::default(), entries: Vec::new() };
+        for reason in [Reason::MissingPartitions, Reason::NeverAnnounced, Reason::Deadline, Reason::Timeout] {
+            let error = session.to_cli_error(OperationError::Cluster(Failure::new(reason, "failed")));
+            assert!(error.hint.is_some_and(|hint| !hint.contains("--")), "{reason:?}");
+        }
+    }
 }
