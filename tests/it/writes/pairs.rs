@@ -507,3 +507,10 @@ fn closing_the_log_of_the_other_node_does_not_overrule_its_removal() {
         run_seed(seed, &Arc::default());
     }
 }
+
+/// In this seed, A reads a log that only B has at a brief meeting. Both then close it, and B deletes one of its rows.
+#[test]
+#[ignore = "long"]
+fn closing_the_log_of_the_other_node_does_not_restore_its_deleted_row() {
+    run_seed(357_354_105, &Arc::default());
+}

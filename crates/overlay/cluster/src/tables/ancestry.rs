@@ -10,7 +10,9 @@ use std::sync::Arc;
 
 use overlay_core::PartitionId;
 
+use super::closed_log::LogPosition;
 use super::entry::{LastChanges, SupersededPartition, TableEntry};
+use super::log::TableLog;
 use super::sources::Source;
 use super::version::{PARTITIONS_MAX, TablePartition};
 use super::version_vector::Stamp;
@@ -43,6 +45,27 @@ pub fn common_ancestor(ours: &[&TableEntry], theirs: &TableEntry) -> Vec<Partiti
     let mut ancestor: Vec<_> = shared.filter(|partition| !removed.contains(partition)).collect();
     ancestor.sort_by_key(|partition| Reverse(partition.0));
     ancestor.into_iter().map(|(_, id)| *id).collect()
+}
+
+/// Returns the logs that all `sides` have closed by themselves, each with the position up to which all have read it.
+///
+/// Their rows belong to the [common ancestor](common_ancestor), although none of its partitions has them.
+pub fn common_logs<'a>(sides: &[&'a TableEntry]) -> Vec<(&'a TableLog, LogPosition)> {
+    let mut logs = Vec::new();
+    for closed in sides.first().iter().flat_map(|side| &side.closed_logs) {
+        let states = Vec::from_iter(sides.iter().filter_map(|side| side.closed_log(closed.log.id)));
+        if states.len() < sides.len() || states.iter().any(|state| state.is_gap) {
+            continue;
+        }
+        let was_closed_before = states.iter().any(|state| match &state.added_by {
+            Some(stamp) => sides.iter().all(|side| side.clock.includes(stamp)),
+            None => states.iter().all(|other| other == state),
+        });
+        if !was_closed_before && let Some(end) = states.iter().map(|state| state.end()).min() {
+            logs.push((&closed.log, end));
+        }
+    }
+    logs
 }
 
 /// Removes the sides that have only flushed rows which another side has flushed too, and may have changed since.

@@ -12,6 +12,7 @@ use overlay_core::{Date, NodeId, PartitionId};
 use serde::{Deserialize, Serialize};
 
 use super::log::TableLog;
+use super::version_vector::Stamp;
 
 /// The start of a gap whose oldest row is unknown: the year 1900, in Unix seconds.
 pub const EARLIEST_LOST_S: i64 = -2_208_988_800;
@@ -40,6 +41,9 @@ pub struct ClosedLog {
     /// The damaged partition for which the gap stands, if any. Its `log` then has no nodes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub partition: Option<PartitionId>,
+    /// The last change that added its records to the table. `None` before that is proposed, and in earlier formats.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub added_by: Option<Stamp>,
 }
 
 // `Bounds` lacks this only because it may have floats.
@@ -72,6 +76,7 @@ impl ClosedLog {
             deferred_s: None,
             lost_s: None,
             partition: None,
+            added_by: None,
         }
     }
 

@@ -1,7 +1,7 @@
 use overlay_core::row_counts::RowCounts;
 use overlay_core::{NodeId, observations};
 
-use super::ancestry::remove_idle_sides;
+use super::ancestry::{common_logs, remove_idle_sides};
 use super::log_changes::CLOSED_LOGS_MAX;
 use super::merges::Content;
 use super::tests::{Replica, day, table_write};
@@ -185,6 +185,34 @@ fn side_is_idle_if_it_has_only_flushed_what_the_writing_side_has_read() {
         remove_idle_sides(&mut sides);
         let remaining: Vec<NodeId> = sides.iter().map(|side| side.changed_by.clone()).collect();
         assert_eq!(remaining, nodes(expected), "{end_of_a:?} {end_of_b:?} {writers}");
+    }
+}
+
+#[test]
+fn log_is_common_only_if_each_side_has_added_its_rows() {
+    let end = (0, 10);
+    let common_ends =
+        |a: &Replica, b: &Replica| Vec::from_iter(common_logs(&[entry(a), entry(b)]).into_iter().map(|(_, end)| end));
+    let read_again = |replica: &mut Replica| {
+        let next = entry(replica).closed_logs[0].after_reading(&nodes("A B"), Some(end));
+        replica.commit(|catalog, author| catalog.update_closed_log("t", &next, author)).unwrap();
+    };
+
+    // Both sides read the same copies.
+    let (mut a, mut b) = with_open_log();
+    close(&mut a, "B", Some(end));
+    close(&mut b, "B", Some(end));
+    assert_eq!(common_ends(&a, &b), [end]);
+
+    // The log is closed before the split, with its rows or with a gap.
+    for (first_end, expected) in [(Some(end), vec![]), (None, vec![end])] {
+        let (mut a, mut b) = with_open_log();
+        close(&mut a, "A", first_end);
+        a.sync(&mut b);
+        read_again(&mut a);
+        assert_eq!(common_ends(&a, &b), []);
+        read_again(&mut b);
+        assert_eq!(common_ends(&a, &b), expected, "{first_end:?}");
     }
 }
 

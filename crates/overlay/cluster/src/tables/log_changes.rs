@@ -45,7 +45,8 @@ impl Proposal {
     }
 
     /// Records how much of the log that the change closes has been read.
-    pub fn add_closed_log(&mut self, closed: ClosedLog) {
+    pub fn add_closed_log(&mut self, mut closed: ClosedLog) {
+        closed.added_by = Some(self.0[0].1.stamp.clone());
         let logs = &mut Arc::make_mut(&mut self.0[0].1).closed_logs;
         logs.retain(|other| other.log.id != closed.log.id);
         while logs.len() >= CLOSED_LOGS_MAX {
@@ -65,9 +66,12 @@ impl Proposal {
 
     /// Records that further copies of a closed log have been read.
     pub fn update_closed_log(&mut self, closed: &ClosedLog) {
-        let logs = &mut Arc::make_mut(&mut self.0[0].1).closed_logs;
-        if let Some(listed) = logs.iter_mut().find(|listed| listed.log.id == closed.log.id) {
-            listed.clone_from(closed);
+        let entry = Arc::make_mut(&mut self.0[0].1);
+        let Some(listed) = entry.closed_logs.iter_mut().find(|listed| listed.log.id == closed.log.id) else { return };
+        let has_new_records = listed.is_gap || closed.end() > listed.end();
+        listed.clone_from(closed);
+        if has_new_records {
+            listed.added_by = Some(entry.stamp.clone());
         }
     }
 
@@ -178,6 +182,11 @@ impl TableCatalog {
     /// Returns the logs whose rows may be missing, under the names of [`TableCatalog::tables`].
     pub fn gaps(&self) -> Vec<(String, &TableLog)> {
         self.logs_of_sides(|entry| entry.gaps().collect())
+    }
+
+    /// Returns whether some side of a table still lists a log as closed.
+    pub fn has_closed_log(&self, name: &str, id: u64) -> bool {
+        self.entries(name).iter().any(|entry| entry.closed_log(id).is_some())
     }
 
     /// Returns the ids of the closed logs whose copies on `node` must be kept.

@@ -177,7 +177,7 @@ impl EntryPatch {
         const ITEM_BYTES: usize = 128;
         let version_items: usize = self.versions.iter().map(|version| 1 + version.removed.len()).sum();
         let logs = self.log.iter().chain(self.closed_logs.iter().map(|closed| &closed.log));
-        let log_items: usize = logs.map(|log| 2 + log.nodes.len()).sum();
+        let log_items: usize = logs.map(|log| 3 + log.nodes.len()).sum();
         let written_partitions = self.versions.iter().flat_map(|version| &version.written);
         ITEM_BYTES * (6 + log_items + self.clock.len() + self.receipts.len() + self.tags.len() + version_items)
             + written_partitions.map(TablePartition::encoded_bytes).sum::<usize>()

@@ -12,7 +12,9 @@ use crate::wire::log_call::Operation;
 
 message! { TableLog as wire::TableLog { id, opened_by, nodes, first_segment, horizon_s } }
 message! { LostRows as wire::LostRows { times_s, partition } }
-message! { ClosedLog as wire::ClosedLog { log, offset, is_gap, has_later_edits, deferred_s, lost_s, partition } }
+message! {
+    ClosedLog as wire::ClosedLog { log, offset, is_gap, has_later_edits, deferred_s, lost_s, partition, added_by }
+}
 message! { LogCall as wire::LogCall { path, log, segment, operation } }
 message! { LogReply as wire::LogReply { segments, data } }
 message! {

@@ -130,10 +130,21 @@ impl LogReplicas {
         content
     }
 
-    /// Returns the records up to `end` in this node's copy of a closed log, if it still has one.
+    /// Returns the records of a closed log up to `end`, if this node or another reachable member still has a copy.
     pub(crate) async fn read_closed(&self, log: &TableLog, end: LogPosition) -> Result<Vec<RecordBatch>, Failure> {
-        let content = self.read_copy(self.node.me(), &TableLog { first_segment: 0, ..log.clone() }).await?;
-        Ok(content.records.into_iter().filter(|(position, _)| *position <= end).map(|(_, rows)| rows).collect())
+        let whole = TableLog { first_segment: 0, ..log.clone() };
+        let me = self.node.me();
+        // A closed log no longer names the nodes whose copies have been read.
+        let topology = self.node.membership.topology();
+        let others = Vec::from_iter(topology.members.keys().filter(|node| *node != me && self.can_reach(node)));
+        for node in std::iter::once(me).chain(others) {
+            let mut records = self.read_copy(node, &whole).await?.records;
+            records.retain(|(position, _)| *position <= end);
+            if !records.is_empty() {
+                return Ok(records.into_iter().map(|(_, rows)| rows).collect());
+            }
+        }
+        Ok(Vec::new())
     }
 
     /// Estimates the horizon of a log of release 0.2.0, which stored none. The clock may be wrong after a power loss.
@@ -332,10 +343,11 @@ impl LogReplicas {
                     Some((table, log)) if catalog.entry(table).is_some() => Ok((table.clone(), TableLog::clone(log))),
                     _ => serde_json::from_slice::<(String, TableLog)>(&copy.description),
                 };
-                // Each side of a split flushes this log, and the merge must tell its rows from their own.
+                // Each side of a split flushes this log, and the merge must tell its rows from their own. A side without
+                // a copy may have read one during a brief contact.
                 if let Ok((table, log)) = &description
                     && may_be_merged
-                    && log.nodes.len() == member_count
+                    && (log.nodes.len() == member_count || catalog.has_closed_log(table, id))
                     && (!is_final || catalog.is_in_conflict(table))
                 {
                     is_done = false;

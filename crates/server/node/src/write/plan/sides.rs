@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use arrow::array::RecordBatch;
-use overlay_cluster::tables::ancestry::{common_ancestor, remove_idle_sides};
+use overlay_cluster::tables::ancestry::{common_ancestor, common_logs, remove_idle_sides};
 use overlay_cluster::tables::merges::{Content, Overruled};
 use overlay_cluster::tables::{ClosedLog, TableEntry, TablePartition, TableVersion};
 use overlay_core::api::failure::Failure;
@@ -301,18 +301,10 @@ impl Merge<'_> {
         Ok(TablePartition { team: origin.team.clone(), ..self.rewriter.store(origin, replica).await? })
     }
 
-    /// Returns the rows that were in a log when the network split, and that all `sides` have flushed since. They belong
-    /// to the ancestor, although none of its partitions has them.
+    /// Returns the rows of the [`common_logs`].
     async fn shared_log_rows(&self, sides: &[&TableEntry]) -> Result<Vec<PartitionId>, Failure> {
         let mut rows = Vec::new();
-        for closed in &sides[0].closed_logs {
-            let log = &closed.log;
-            // Sides that have closed a log by themselves lack different copies of it.
-            if sides.iter().all(|side| side.closed_logs.contains(closed)) {
-                continue;
-            }
-            let ends = sides.iter().map(|side| side.closed_log(log.id).filter(|it| !it.is_gap).map(ClosedLog::end));
-            let Some(end) = ends.min().flatten() else { continue };
+        for (log, end) in common_logs(sides) {
             for record in self.rewriter.writer.logs.read_closed(log, end).await? {
                 rows.extend(Changes::from_record(&record).results());
             }
