@@ -40,6 +40,8 @@ const HOSTS: [&str; 2] = ["a", "b"];
 const EPISODES: usize = 2;
 /// The time after which a node has noticed that it is alone.
 const DETECTION_S: u64 = 10;
+/// The time within which a node responds. It retries a write for 30 s, and could meanwhile overwrite the next change.
+const RESPONSE_S: u64 = 40;
 /// The values of a [`Item::Status`].
 const PRIVATE: u32 = 0;
 const ACCEPTED: u32 = 1;
@@ -291,7 +293,8 @@ impl Pair {
     fn change(&mut self, node: usize) -> (Item, Attempt) {
         let (item, value) = self.random_change();
         let host = HOSTS[node];
-        let unix_ms = u128::from(START_S) * 1000 + self.cluster.sim.elapsed().as_millis();
+        let started = self.cluster.sim.elapsed();
+        let unix_ms = u128::from(START_S) * 1000 + started.as_millis();
         let line = value.and_then(|value| item.line(value, unix_ms / 1000));
         let is_writable = self.is_available || self.is_linked;
         let must_accept = is_writable && line.is_some() && (matches!(item, Item::Reading(_)) || !self.have_met);
@@ -306,11 +309,12 @@ impl Pair {
                     response => Err(format!("{response:?}")),
                 }
             };
-            let patience = Duration::from_secs(if is_writable { 10 } else { 2 });
+            let patience = Duration::from_secs(if is_writable { RESPONSE_S } else { 2 });
             tokio::time::timeout(patience, change).await.unwrap_or_else(|elapsed| Err(elapsed.to_string()))
         });
         self.log(format_args!("{item:?} = {value:?} at {host}: {outcome:?}"));
-        assert!(outcome.is_ok() || !must_accept, "a reading was refused");
+        let waited_s = (self.cluster.sim.elapsed() - started).as_secs();
+        assert!(!must_accept || (outcome.is_ok() && waited_s < DETECTION_S), "a reading was refused or delayed");
         self.acknowledged += u64::from(outcome.is_ok());
         (item, Attempt { value, is_acknowledged: outcome.is_ok() })
     }
