@@ -57,8 +57,9 @@ pub fn common_logs<'a>(sides: &[&'a TableEntry]) -> Vec<(&'a TableLog, LogPositi
         if states.len() < sides.len() || states.iter().any(|state| state.is_gap) {
             continue;
         }
-        let was_closed_before = states.iter().any(|state| match &state.added_by {
-            Some(stamp) => sides.iter().all(|side| side.clock.includes(stamp)),
+        let was_closed_before = states.iter().zip(sides).any(|(state, own)| match &state.added_by {
+            // A rename starts a new clock, which may lack the earlier changes.
+            Some(stamp) => !own.clock.includes(stamp) || sides.iter().all(|side| side.clock.includes(stamp)),
             None => states.iter().all(|other| other == state),
         });
         if !was_closed_before && let Some(end) = states.iter().map(|state| state.end()).min() {

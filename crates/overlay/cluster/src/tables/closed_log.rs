@@ -41,7 +41,7 @@ pub struct ClosedLog {
     /// The damaged partition for which the gap stands, if any. Its `log` then has no nodes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub partition: Option<PartitionId>,
-    /// The last change that added its records to the table. `None` before that is proposed, and in earlier formats.
+    /// The change that closed it, or the last one that read more of it. Earlier formats lack this.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub added_by: Option<Stamp>,
 }

@@ -216,6 +216,19 @@ fn log_is_common_only_if_each_side_has_added_its_rows() {
     }
 }
 
+/// A renamed table starts a new clock, which lacks the change that closed the log.
+#[test]
+fn log_from_before_a_rename_is_not_common() {
+    let (mut a, mut b) = with_open_log();
+    close(&mut a, "A", Some((0, 10)));
+    a.sync(&mut b);
+    b.commit(|catalog, author| catalog.rename("t", "u", author)).unwrap();
+    a.sync(&mut b);
+    a.add("u", vec![day(3, 1)]).unwrap();
+    let sides = [&a, &b].map(|replica| replica.catalog.entry("u").unwrap());
+    assert_eq!([common_logs(&sides), common_logs(&sides[1..])], [[], []]);
+}
+
 #[test]
 fn settling_a_log_that_both_sides_have_flushed_does_not_overrule_a_removal() {
     let (mut a, mut b) = with_open_log();

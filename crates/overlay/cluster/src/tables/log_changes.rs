@@ -189,7 +189,7 @@ impl TableCatalog {
         self.entries(name).iter().any(|entry| entry.closed_log(id).is_some())
     }
 
-    /// Returns the ids of the closed logs whose copies on `node` must be kept.
+    /// Returns the ids of the closed logs whose copies on `node` may have records that the table lacks.
     pub fn closed_logs_on(&self, node: &NodeId) -> impl Iterator<Item = u64> {
         let closed = self.iter().flat_map(|(_, entries)| entries).flat_map(|entry| &entry.closed_logs);
         closed.filter(move |closed| closed.log.nodes.contains(node)).map(|closed| closed.log.id)

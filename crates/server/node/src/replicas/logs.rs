@@ -130,21 +130,25 @@ impl LogReplicas {
         content
     }
 
-    /// Returns the records of a closed log up to `end`, if this node or another reachable member still has a copy.
+    /// Returns the records of a closed log up to `end`, from this node's copy or else from that of any member.
     pub(crate) async fn read_closed(&self, log: &TableLog, end: LogPosition) -> Result<Vec<RecordBatch>, Failure> {
         let whole = TableLog { first_segment: 0, ..log.clone() };
-        let me = self.node.me();
-        // A closed log no longer names the nodes whose copies have been read.
-        let topology = self.node.membership.topology();
-        let others = Vec::from_iter(topology.members.keys().filter(|node| *node != me && self.can_reach(node)));
-        for node in std::iter::once(me).chain(others) {
-            let mut records = self.read_copy(node, &whole).await?.records;
-            records.retain(|(position, _)| *position <= end);
-            if !records.is_empty() {
-                return Ok(records.into_iter().map(|(_, rows)| rows).collect());
+        let mut records = self.read_copy(self.node.me(), &whole).await?.records;
+        // Another copy may have a last record that this node has ignored, so even an empty one is preferred.
+        if self.store.get(log.id).is_none() {
+            // A closed log no longer names the nodes whose copies have been read.
+            let topology = self.node.membership.topology();
+            for node in topology.members.keys() {
+                match self.read_copy(node, &whole).await {
+                    Ok(copy) => records = copy.records,
+                    Err(error) => tracing::info!(%node, %error, "cannot read a copy of a closed log"),
+                }
+                if !records.is_empty() {
+                    break;
+                }
             }
         }
-        Ok(Vec::new())
+        Ok(records.into_iter().filter(|(position, _)| *position <= end).map(|(_, rows)| rows).collect())
     }
 
     /// Estimates the horizon of a log of release 0.2.0, which stored none. The clock may be wrong after a power loss.
