@@ -1,6 +1,6 @@
 //! A simulated cluster that takes line protocol, for the tests of the log.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -36,6 +36,8 @@ pub struct LiveCluster {
     /// The seconds by which the wall clock of each host is ahead.
     pub clock_offsets: BTreeMap<&'static str, Arc<AtomicU64>>,
     full_disks: BTreeMap<&'static str, Arc<AtomicBool>>,
+    /// The hosts whose disk has ever been full.
+    pub filled_disks: BTreeSet<String>,
     clients: ClientHosts,
     _state: TempDir,
 }
@@ -84,14 +86,23 @@ impl LiveCluster {
             sim.host(host, move || serve(host, Arc::clone(&config), environment.clone()));
         }
         run_for(&mut sim, 3_000);
-        LiveCluster { sim, config, clock_offsets, full_disks, clients: ClientHosts::default(), _state: state }
+        LiveCluster {
+            sim,
+            config,
+            clock_offsets,
+            full_disks,
+            filled_disks: BTreeSet::new(),
+            clients: ClientHosts::default(),
+            _state: state,
+        }
     }
 
     pub fn advance(&mut self, seconds: u64) {
         run_for(&mut self.sim, seconds * 1000);
     }
 
-    pub fn set_disk_full(&self, host: &str, is_full: bool) {
+    pub fn set_disk_full(&mut self, host: &str, is_full: bool) {
+        self.filled_disks.extend(is_full.then(|| host.to_owned()));
         self.full_disks[host].store(is_full, Ordering::Relaxed);
     }
 

@@ -238,8 +238,8 @@ fn run_seed(seed: u64, hosts: &'static [&'static str], has_damage: bool) -> usiz
             sleep(Duration::from_secs(1)).await;
         }
     });
-    if hosts.len() == 2 && has_one_writer {
-        // This write needs both disks, and one that was full counts as full for a minute.
+    if has_one_writer && (hosts.len() == 2 || cluster.filled_disks.len() >= 2) {
+        // This write needs the disks of a majority, and one that was full counts as full for a minute.
         cluster.advance(60);
     }
     cluster.write("a", &[("t,sensor=0 a=1i", -59)]);
