@@ -313,6 +313,37 @@ fn damage_to_the_only_copy_is_reported_and_writes_continue() {
 }
 
 #[test]
+#[ignore = "long"]
+fn earlier_log_waits_for_a_later_one_and_survives_its_abandonment() {
+    for (does_return, expected) in [(true, "x|2 y|1"), (false, "x|1 y|1")] {
+        let mut cluster = LiveCluster::start(&["a", "b", "c"], 0);
+        // The only intact copy of the first log is on A, and that of the second on C.
+        cluster.write("a", &[("t,s=x v=1i", 0), ("t,s=y v=1i", 0)]);
+        cluster.sim.crash("a");
+        damage_segment(&cluster, "b", |_| None);
+        restart(&mut cluster, "b");
+        cluster.advance(15);
+        cluster.write("b", &[("t,s=x v=2i", 0)]);
+        cluster.sim.crash("c");
+        damage_segment(&cluster, "b", |_| None);
+        restart(&mut cluster, "b");
+        cluster.sim.bounce("a");
+        cluster.advance(20);
+        assert_eq!(reported_gaps(&mut cluster).1, 2);
+        let failure = cluster.call("a", async |client| client.execute(sql("DELETE FROM t")).await.unwrap_err());
+        assert!(failure.message.contains("on B or C"), "{failure}");
+
+        if does_return {
+            cluster.sim.bounce("c");
+        } else {
+            edit(&mut cluster, "a", TableEdit::AbandonLog { keep: None }).unwrap();
+        }
+        cluster.advance(15);
+        assert_eq!(cluster.query("a", ROWS).unwrap(), expected);
+    }
+}
+
+#[test]
 fn version_with_a_gap_stays_incomplete_when_it_is_read_or_restored() {
     let mut cluster = LiveCluster::start(&["a"], 0);
     cluster.write("a", &[("t,s=x v=1i", 0)]);

@@ -270,3 +270,12 @@ fn no_fault_of_a_log_loses_a_point_unmarked_or_while_a_copy_is_intact() {
 fn query_that_waits_for_a_merge_is_marked_if_the_split_returns() {
     run_seeds(306..307, |seed, totals| totals.lock().acknowledged += run_seed(seed, &HOSTS[..2], true) as u64);
 }
+
+/// Two logs are missing, and the later one corrects rows of the earlier one, whose intact copy returns first.
+#[test]
+#[ignore = "long"]
+fn corrections_survive_if_an_earlier_log_returns_before_their_own() {
+    run_seeds(736_574_468..736_574_469, |seed, totals| {
+        totals.lock().acknowledged += run_seed(seed, &HOSTS[..3], true) as u64;
+    });
+}

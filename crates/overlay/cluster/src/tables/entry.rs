@@ -187,9 +187,21 @@ impl TableEntry {
         self.closed_logs.iter().filter(|closed| closed.is_gap).map(|closed| &closed.log)
     }
 
-    /// Returns the oldest gap.
+    /// Returns the oldest gap that need not wait for a [later one](Self::later_gaps).
     pub fn first_gap(&self) -> Option<&ClosedLog> {
-        self.closed_logs.iter().find(|closed| closed.is_gap)
+        self.closed_logs.iter().find(|closed| closed.is_gap && self.later_gaps(closed.log.id).is_empty())
+    }
+
+    /// Returns the missing logs whose rows must be added before those of the missing log `id`.
+    ///
+    /// Their writer did not know its rows, so their records do not list those as overwritten.
+    pub fn later_gaps(&self, id: u64) -> Vec<&TableLog> {
+        let mut logs = self.closed_logs.iter().skip_while(|closed| closed.log.id != id);
+        // The times of deferred updates accept no later writes.
+        if logs.next().is_none_or(|own| !own.is_gap || own.deferred_s.is_some()) {
+            return Vec::new();
+        }
+        logs.filter(|closed| closed.is_gap && !closed.log.nodes.is_empty()).map(|closed| &closed.log).collect()
     }
 
     /// Returns the closed log with this id.

@@ -85,9 +85,9 @@ impl Proposal {
         self.add_closed_log(ClosedLog { lost_s: lost.times_s, partition: lost.partition, ..ClosedLog::unread(&log) });
     }
 
-    /// Gives up the rows that are missing from the table.
-    pub fn abandon_gaps(&mut self) {
-        Arc::make_mut(&mut self.0[0].1).closed_logs.retain(|closed| !closed.is_gap);
+    /// Gives up the rows that are missing from the table, except those of the logs with the ids `kept`.
+    pub fn abandon_gaps(&mut self, kept: &[u64]) {
+        Arc::make_mut(&mut self.0[0].1).closed_logs.retain(|closed| !closed.is_gap || kept.contains(&closed.log.id));
     }
 }
 

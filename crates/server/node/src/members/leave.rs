@@ -133,8 +133,12 @@ impl DepartureManager {
             };
             let is_synchronized = has_agreed && (!is_running || membership.is_alive(id));
             // The Leader replaces the logs of a leaving member by itself.
-            let has_log = membership.catalog().current().logs().iter().any(|(_, log)| log.nodes.contains(id));
-            if pending_count == 0 && is_synchronized && !has_log && self.leaving_version(id) == leaving_version {
+            let catalog = membership.catalog().current();
+            let has_log = catalog.logs().iter().any(|(_, log)| log.nodes.contains(id));
+            // Its copy may be intact, and only wait for a later log.
+            let gap = catalog.gaps().into_iter().find(|(_, log)| is_running && log.nodes.contains(id));
+            let is_needed = pending_count > 0 || has_log || gap.is_some();
+            if !is_needed && is_synchronized && self.leaving_version(id) == leaving_version {
                 // In the write mode `available`, the node may have written alone. Its partitions are required only once
                 // this Leader has its catalog, which may have arrived after they were selected.
                 affected.extend(self.list_replicas(id).await.into_iter().flatten());
@@ -148,6 +152,9 @@ impl DepartureManager {
                 (min_pending, last_progress_at) = (pending_count, Instant::now());
             }
             self.wait_for_next_poll(last_progress_at, || match pending_count {
+                0 if let Some((table, _)) = &gap => {
+                    format!("{id} has a copy of a log that table {table:?} lacks; see `overlay doctor`")
+                }
                 0 if has_log => format!("{id} has a copy of a log that cannot be flushed"),
                 0 => "the members have not agreed on the table catalog".to_owned(),
                 _ => format!(

@@ -130,6 +130,15 @@ impl LogReplicas {
         content
     }
 
+    /// Returns whether a reachable copy of a missing log may have rows that have not been added.
+    pub(crate) async fn may_have_unread_rows(&self, table: &str, gap: &ClosedLog) -> bool {
+        let content = self.read(table, &gap.log).await;
+        let mut others = gap.log.nodes.iter().filter(|node| *node != self.node.me());
+        let has_failed = others.any(|node| self.can_reach(node) && !content.nodes.contains(node));
+        // The times of a loss are known only from reading the damaged copy.
+        has_failed || content.end.is_some() || (gap.lost_s.is_none() && !content.records.is_empty())
+    }
+
     /// Returns the records of a closed log up to `end`, from this node's copy or else from that of any member.
     pub(crate) async fn read_closed(&self, log: &TableLog, end: LogPosition) -> Result<Vec<RecordBatch>, Failure> {
         let whole = TableLog { first_segment: 0, ..log.clone() };

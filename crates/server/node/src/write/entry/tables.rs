@@ -416,7 +416,15 @@ impl TableApi {
                 }
                 tracing::warn!(table = name, "abandoning the rows of its log that cannot be read");
                 let plan = reconciler::plan_now(transaction, keep.as_deref()).await?;
-                plan.amended(|proposal, _| proposal.abandon_gaps())
+                let mut waiting = Vec::new();
+                for side in transaction.catalog().entries(name) {
+                    for gap in side.closed_logs.iter().filter(|gap| !side.later_gaps(gap.log.id).is_empty()) {
+                        if self.writer.logs.may_have_unread_rows(name, gap).await {
+                            waiting.push(gap.log.id);
+                        }
+                    }
+                }
+                plan.amended(move |proposal, _| proposal.abandon_gaps(&waiting))
             }
         })
     }

@@ -129,6 +129,9 @@ impl TableTask {
             if log.nodes.is_empty() || Instant::now() < self.next_reading_at || membership.check_majority().is_err() {
                 continue;
             }
+            if self.awaits_later_log(log.id) {
+                continue;
+            }
             let unavailable = unavailable_partitions(&writer, &self.queue.table, closed.deferred_s.as_slice());
             if unavailable.iter().any(|partition| !writer.is_lost(&partition.metadata.id)) {
                 continue;
@@ -168,6 +171,10 @@ impl TableTask {
             // The tail may have the same keys, and the index will lack the others.
             self.flush_all().await?;
             self.index = None;
+            // That may have closed a recovered log with a gap.
+            if self.awaits_later_log(log.id) {
+                return Ok(());
+            }
         }
         if !records.is_empty() || next != *closed {
             let own_log = self.log.as_ref().map(|log| log.entry.id);
@@ -182,6 +189,14 @@ impl TableTask {
             return Ok(());
         }
         Err(self.writer.node.fail(Reason::ReplicaUnavailable, "one of its copies cannot be read"))
+    }
+
+    /// Returns whether a log after the closed log `id` is missing, and has a copy that is not known to be damaged.
+    fn awaits_later_log(&self, id: u64) -> bool {
+        let catalog = self.catalog();
+        let Some(entry) = catalog.entry(&self.queue.table) else { return false };
+        let mut later = entry.later_gaps(id).into_iter();
+        later.any(|log| log.nodes.iter().any(|node| !self.damaged_copies.contains(&(log.id, node.clone()))))
     }
 
     /// Drops a log that was recovered without an intact copy, if another copy can be read before it is closed.
