@@ -65,7 +65,7 @@ const BEFORE_COERCION: RewritePass = RewritePass {
     ],
     // This rewrite replaces a node with several others, so the node's expressions must be rewritten first.
     extension: &[],
-    nodes_last: &[running_extrema::rewrite],
+    nodes_last: &[integers::rewrite_unsigned_sums, running_extrema::rewrite],
     changes_types: false,
     applies_time_zone: false,
 };
@@ -261,7 +261,7 @@ fn apply_in_sequence<T, R>(
 }
 
 /// Returns the columns that the expressions of `plan` may reference.
-fn input_columns(plan: &LogicalPlan) -> Result<DFSchema> {
+pub(crate) fn input_columns(plan: &LogicalPlan) -> Result<DFSchema> {
     let mut columns = merge_schema(&plan.inputs());
     if let LogicalPlan::TableScan(scan) = plan
         && !scan.filters.is_empty()

@@ -10,11 +10,17 @@ use std::sync::Arc;
 use arrow::datatypes::DataType;
 use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, Result, ScalarValue};
+use datafusion::config::ConfigOptions;
 use datafusion::logical_expr::{
-    AggregateUDF, BinaryExpr, Expr, ExprSchemable, Operator, WindowFunctionDefinition, cast, lit,
+    AggregateUDF, BinaryExpr, Expr, ExprSchemable, LogicalPlan, Operator, WindowFunctionDefinition, cast, lit,
 };
+use datafusion::optimizer::AnalyzerRule;
+use datafusion::optimizer::analyzer::type_coercion::TypeCoercion;
 use overlay_functions::checked_arithmetic::CheckedOperator;
 use overlay_functions::checked_sum::{SUMMED_TYPE, exact_sum};
+
+use crate::analysis::{input_columns, map_named_expressions};
+use crate::walk::Walk;
 
 /// The largest magnitude that can be summed in 64 bits over the maximum of 2^32 rows.
 const SUMMAND_MAX: u128 = 1 << 31;
@@ -56,6 +62,36 @@ pub fn rewrite(expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> {
             Ok(Transformed::new_transformed(Expr::WindowFunction(call), changed))
         }
         other => Ok(Transformed::no(other)),
+    }
+}
+
+/// Makes the sums of unsigned integers in a node signed before the nodes above it are coerced.
+///
+/// A `UNION` or a `CASE` would combine their `UInt64` with a signed integer as a decimal, whose quotients keep their fraction.
+pub fn rewrite_unsigned_sums(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
+    let calls = match &plan {
+        LogicalPlan::Aggregate(node) => &node.aggr_expr,
+        LogicalPlan::Window(node) => &node.window_expr,
+        _ => return Ok(Transformed::no(plan)),
+    };
+    // The calls are the last columns of either node.
+    let mut results = calls.iter().rev().zip(plan.schema().fields().iter().rev());
+    if !results.any(|(call, field)| *field.data_type() == DataType::UInt64 && is_sum(call)) {
+        return Ok(Transformed::no(plan));
+    }
+    // Until then, an argument has the type of its first branch.
+    let typed = TypeCoercion::new().analyze(plan, &ConfigOptions::default())?;
+    let columns = input_columns(&typed)?;
+    let rewrite_call = |expr| if is_sum(&expr) { rewrite(expr, &columns) } else { Ok(Transformed::no(expr)) };
+    Ok(Transformed::yes(map_named_expressions(typed, |call| call.transform_up(rewrite_call))?.data))
+}
+
+fn is_sum(expr: &Expr) -> bool {
+    match expr {
+        Expr::Alias(alias) => is_sum(&alias.expr),
+        Expr::AggregateFunction(call) => call.func.name() == "sum",
+        Expr::WindowFunction(call) => call.fun.name() == "sum",
+        _ => false,
     }
 }
 
