@@ -66,7 +66,12 @@ fn time(choices: &mut Choices) -> String {
                 choices.pick(&["3 HOUR", "90 MINUTE", "2 HOURS"])
             )
         }
-        _ => format!("({} + INTERVAL {})", wall_clock(choices), choices.pick(&["3 HOUR", "1 DAY", "1 MONTH"])),
+        _ => {
+            // If the column has no time zone, `AT TIME ZONE` returns an instant. A day after that may be a time that
+            // occurs twice, of which DuckDB can take the first, whereas PostgreSQL takes the second.
+            let start = format!("CAST({} AS TIMESTAMP)", wall_clock(choices));
+            format!("({start} + INTERVAL {})", choices.pick(&["3 HOUR", "1 DAY", "1 MONTH"]))
+        }
     }
 }
 
