@@ -3,6 +3,8 @@
 import { Cluster } from "./cluster";
 import { expect, region, test } from "./fixtures";
 
+const TABLES = /\/api\/v1\/tables\??$/;
+
 test("an operator connects a device", ({ page }) =>
   Cluster.runSingleNode(async (cluster) => {
     await page.goto(`${cluster.url}/#session=${cluster.token}`);
@@ -23,10 +25,15 @@ test("an operator connects a device", ({ page }) =>
       (await fetch(`${cluster.url}/write?p=${token}`, { method: "POST", body })).status;
     expect(await write("air,sensor=other pm25=1")).toBe(400);
     await expect(settings).toContainText("Refused: the token writes only the site porch");
+    // The reading creates its table and then declares it. The page may list the tables in between.
+    await page.route(TABLES, (route) => route.fulfill({ json: [] }));
+    const listed = page.waitForResponse(TABLES);
     expect(await write("air pm25=12.5")).toBe(204);
+    await listed;
     await expect(settings).toContainText("Received a reading");
     await expect(settings.getByLabel("Its secret")).toHaveValue(token);
     await settings.getByRole("link", { name: "Show it" }).click();
+    await page.unroute(TABLES);
     await expect(region(page, "Place and privacy")).toContainText("42.1°, -122.7°");
     expect(await write("air,sensor=other pm25=1")).toBe(400);
     await expect(page.getByRole("main")).toContainText(/Readings refused.*Refused: the token writes only/);

@@ -1,10 +1,10 @@
 // The Sensors page: loads the sensors of a network, and shows their list or the one that the address names.
 
 import { SearchX } from "lucide-preact";
-import { useMemo, useRef, useState } from "preact/hooks";
+import { useEffect, useMemo, useRef, useState } from "preact/hooks";
 import { getJson, isOperator, mayTend } from "../../api/http";
 import { networksOf, read, versionOf } from "../../api/networks";
-import { useTables } from "../../api/tables";
+import { reloadTables, useTables } from "../../api/tables";
 import { useSitesTimeZone } from "../../api/timeZone";
 import type { Network, TableDescription } from "../../api/types";
 import { useRefreshed, useThrottled, useTicks } from "../../lib/refresh";
@@ -50,6 +50,10 @@ function Sensors({ tables }: { tables: TableDescription[] }) {
     ticks,
   );
   const all = devices.data?.devices ?? [];
+  // A first reading creates its table and then declares it, but the snapshot of the cluster shows only the former.
+  useEffect(() => {
+    if (all.some((device) => device.last_write && !networkOf(device.table))) reloadTables();
+  }, [ticks]);
   // A device whose table has no readings yet belongs to no network, so it is listed in each.
   const own = all.filter((device) => (networkOf(device.table)?.name ?? table) === table);
   // The first reading of a device changes its site. While a new one is set up, each reading is of interest.
