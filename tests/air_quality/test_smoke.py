@@ -172,6 +172,22 @@ def test_no_fault_warns_in_clean_air(seed):
         assert firing(node, index) == []
 
 
+def test_neighbours_replace_a_reassuring_warning_whose_alert_still_fires():
+    now = int(time.time())
+    lines = ["time,sensor,lat,lon,pm25"]
+    for number, (site, last) in enumerate({"behind": 52, "blocked": 7, "north": 90, "south": 95}.items()):
+        for age in range(0, 24 * HOUR, 600):
+            lines.append(f"{timestamp(now - age)},{site},{48 + number / 100},11,{7 + age % 7 / 10 if age else last}")
+    with Node() as node:
+        (node.dir / "air.csv").write_text("\n".join(lines) + "\n")
+        node.run("import", "air.csv")
+        node.run(*f"{DECLARE} --value pm25".split())
+        assert node.query("SELECT warning, warning_aqi FROM air_current(index => 'uk') WHERE site_id = 'behind'").fetchall() == [("nearby", 10)]
+        node.run(*"alert add moderate --table air --index uk --aqi 4".split())
+        wait_until(lambda: alert(node, "moderate")["state"] != "pending")
+        assert {it["labels"]["site_id"] for it in alert(node, "moderate")["instances"]} == {"behind", "north", "south"}
+
+
 def test_steady_smoke_warns_at_no_working_sensor():
     now = int(time.time())
     # The clinic's PM10 has a reassuring index, and that of the station is just leaving one.

@@ -103,11 +103,15 @@ pub fn warnings(index: AirIndex, parameter: &str, sites: &[SiteLevel]) -> Vec<Op
         neighbour.is_rising = warnings[neighbour.site].is_some();
     }
     for (number, site) in sites.iter().enumerate() {
-        if warnings[number].is_none()
+        let own = warnings[number];
+        // A sensor that fails while smoke arrives keeps a level between clean air and the smoke.
+        if own.is_none_or(|own| is_reassuring(index, own.category))
             && let Some(position) = site.position()
             && let Some(level) = level_around(number, position, &neighbours)
+            && let Some(nearby) = site.warning(index, WarningKind::Nearby, parameter, level)
+            && (own.is_none() || !is_reassuring(index, nearby.category))
         {
-            warnings[number] = site.warning(index, WarningKind::Nearby, parameter, level);
+            warnings[number] = Some(nearby);
         }
     }
     warnings
@@ -345,6 +349,15 @@ mod tests {
         for (latest, is_warned) in [(33.0, false), (0.5, true)] {
             let sites = [site(AirIndex::Us, 33.0, latest), steady(45.0), steady(45.0)];
             assert_eq!(warnings(AirIndex::Us, "PM2.5", &sites)[0].is_some(), is_warned);
+        }
+    }
+
+    #[test]
+    fn neighbours_replace_only_a_warning_that_reassures() {
+        use WarningKind::{Nearby, Rising};
+        for (own, around, expected) in [(52.0, 90.0, Nearby), (37.0, 52.0, Rising), (60.0, 200.0, Rising)] {
+            let sites = [own, around, around].map(|latest| site(AirIndex::Uk, 7.0, latest));
+            assert_eq!(warnings(AirIndex::Uk, "PM2.5", &sites)[0].map(|it| it.kind), Some(expected), "{own}");
         }
     }
 

@@ -159,7 +159,7 @@ fn high_aqi(table: &str, index: AirIndex, lowest: u32, has_hysteresis: bool) -> 
     {
         return Err(MonitoringError::UnreachableIndex { label: index.scale().label, lowest, highest });
     }
-    let mut condition = reaches(lowest);
+    let mut condition = reaches(index, lowest);
     let mut columns = String::new();
     if has_hysteresis {
         let name = literal(index.scale().name);
@@ -183,8 +183,10 @@ WHERE ({condition}) AND {is_ambient_hour} AND is_ambient IS NOT FALSE",
 }
 
 /// Returns the condition under which an instance of a high index starts.
-fn reaches(lowest: u32) -> String {
-    format!("aqi >= {lowest} OR (warning = 'rising' AND warning_aqi >= {lowest})")
+fn reaches(index: AirIndex, lowest: u32) -> String {
+    // A warning from the neighbours may have replaced the site's own.
+    let own = format!("hourly_index({}, parameter, latest, unit)", literal(index.scale().name));
+    format!("aqi >= {lowest} OR (warning_aqi >= {lowest} AND (warning = 'rising' OR {own} >= {lowest}))")
 }
 
 /// Returns a statement that has a row only if the check of `rule` passes and no instance starts. It reads one view,
@@ -198,7 +200,7 @@ HAVING count(aqi) FILTER (WHERE last_utc >= now() - INTERVAL '{} hours') > 0 AND
         bridged(rule.table.as_deref()?, index, ALERT_HOURS),
         can_fire(&rule.sites),
         recent_hours(rule.stale_after_s),
-        reaches(lowest),
+        reaches(index, lowest),
     ))
 }
 
