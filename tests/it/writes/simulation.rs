@@ -453,6 +453,12 @@ impl WriteSimulation {
         }
         self.totals.lock().acknowledged += acknowledged.len() as u64;
         sleep(Duration::from_secs(15)).await;
+        // N records its removal first, and stops. If an outage hid that from the others, they ask the operator to force it.
+        if !self.directory("n").exists() {
+            let id = "N".into();
+            let remove = async |client: Client| client.call_leader(|node| node.members().remove(&id, true)).await;
+            self.eventually("N", || remove(self.client(0))).await;
+        }
         let rows = self.rows_eventually("fire").await.unwrap_or_default();
         let stored_keys: BTreeSet<Key> = rows.iter().map(|(key, _)| *key).collect();
         assert_eq!(stored_keys.len(), rows.len(), "a row occurs twice: {rows:?}");
