@@ -97,7 +97,7 @@ pub(crate) fn session_state(
         Arc::new(DecimalOperators),
     ];
     state.expr_planners().get_or_insert_default().splice(0..0, planners);
-    functions.extend(allow_list::overlay_scalar_functions().chain([common_types::coalesce()]));
+    functions.extend(allow_list::overlay_scalar_functions().chain([common_types::coalesce(), common_types::nullif()]));
     functions.extend(extension.sql.scalar_functions.iter().cloned());
     let mut aggregates = aggregates::functions(state.aggregate_functions().take().unwrap_or_default());
     aggregates.extend(extension.sql.aggregate_functions.iter().cloned());

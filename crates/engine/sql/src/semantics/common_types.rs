@@ -16,12 +16,14 @@ use datafusion::common::tree_node::Transformed;
 use datafusion::common::{Column, DFSchema, JoinType, NullEquality, Result, ScalarValue};
 use datafusion::logical_expr::expr::InSubquery;
 use datafusion::logical_expr::type_coercion::binary::type_union_coercion;
+use datafusion::logical_expr::type_coercion::functions::fields_with_udf;
 use datafusion::logical_expr::{
-    BinaryExpr, Case, Expr, ExprSchemable, LogicalPlan, Operator, Projection, ScalarUDF, cast, lit, when,
+    BinaryExpr, Case, ColumnarValue, Expr, ExprSchemable, LogicalPlan, Operator, Projection, ScalarFunctionArgs,
+    ScalarUDF, ScalarUDFImpl, Signature, Volatility, cast, lit, when,
 };
 use overlay_functions::datetime::signatures::{INTERVAL, common_type, in_micros, is_string};
-use overlay_functions::sql_err;
 use overlay_functions::wrapped_function::with_prepared_types;
+use overlay_functions::{delegate, sql_err};
 
 use crate::walk::Walk;
 
@@ -35,6 +37,49 @@ pub fn coalesce() -> Arc<ScalarUDF> {
         let time = types.iter().find(|data_type| data_type.is_temporal());
         types.iter().map(|arg_type| time.filter(|_| arg_type.is_string()).unwrap_or(arg_type).clone()).collect()
     })
+}
+
+/// Returns a `nullif` that has the type of its first argument if that is a time. DataFusion's version has the common type
+/// until [`rewrite`] replaces it, and operators would be planned for that type.
+pub fn nullif() -> Arc<ScalarUDF> {
+    let function = datafusion::functions::core::nullif();
+    Arc::new(ScalarUDF::new_from_impl(NullIf { function, signature: Signature::user_defined(Volatility::Immutable) }))
+}
+
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct NullIf {
+    function: Arc<ScalarUDF>,
+    signature: Signature,
+}
+
+impl ScalarUDFImpl for NullIf {
+    delegate! {
+        to self.function.inner();
+        fn name(&self) -> &str;
+        fn return_type(&self, arg_types: &[DataType]) -> Result<DataType>;
+        fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue>;
+    }
+
+    fn signature(&self) -> &Signature {
+        &self.signature
+    }
+
+    fn coerce_types(&self, types: &[DataType]) -> Result<Vec<DataType>> {
+        if let [value, other] = types
+            && common_type([value]).is_some()
+            && (common_type([other]).is_some() || is_string(other))
+        {
+            return Ok(types.to_vec());
+        }
+        let fields = Vec::from_iter(types.iter().map(|data_type| Arc::new(Field::new("", data_type.clone(), true))));
+        let Ok(coerced) = fields_with_udf(&fields, self.function.as_ref()) else {
+            return sql_err!(
+                UndefinedFunction,
+                "nullif requires two arguments that can be compared; add explicit casts"
+            );
+        };
+        Ok(coerced.iter().map(|field| field.data_type().clone()).collect())
+    }
 }
 
 /// Casts the operands of an expression to their common type.
