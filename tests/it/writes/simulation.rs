@@ -433,7 +433,7 @@ impl WriteSimulation {
         Ok(())
     }
 
-    async fn append_on_all_sides(self) -> turmoil::Result {
+    async fn append_on_all_sides(self, had_outage: Arc<AtomicBool>) -> turmoil::Result {
         let mut rng = Rng::with_seed(self.seed + 1);
         let mut keys: Vec<Key> = DAYS.iter().flat_map(|day| (0..24).map(|hour| (*day, hour))).collect();
         rng.shuffle(&mut keys);
@@ -454,7 +454,7 @@ impl WriteSimulation {
         self.totals.lock().acknowledged += acknowledged.len() as u64;
         sleep(Duration::from_secs(15)).await;
         // N records its removal first, and stops. If an outage hid that from the others, they ask the operator to force it.
-        if !self.directory("n").exists() {
+        if had_outage.load(Ordering::Relaxed) && !self.directory("n").exists() {
             let id = "N".into();
             let remove = async |client: Client| client.call_leader(|node| node.members().remove(&id, true)).await;
             self.eventually("N", || remove(self.client(0))).await;
@@ -566,8 +566,9 @@ fn run_seed(template: &Cluster, table: SimulatedTable, seed: u64, totals: &Arc<M
     move_host_for_seed(&sim, seed, &HOSTS);
     let mut rng = Rng::with_seed(seed + 3);
     world.start_joiner(&mut sim, true);
+    let had_outage = Arc::new(AtomicBool::new(false));
     if has_splits {
-        sim.client("writer", world.clone().append_on_all_sides());
+        sim.client("writer", world.clone().append_on_all_sides(Arc::clone(&had_outage)));
     } else {
         world.start_checked_clients(&mut sim);
     }
@@ -604,6 +605,7 @@ fn run_seed(template: &Cluster, table: SimulatedTable, seed: u64, totals: &Arc<M
                 let is_outage = fault >= 6;
                 let late_hosts = HOSTS.iter().filter(|host| is_outage && !side.contains(host));
                 if is_outage {
+                    had_outage.store(true, Ordering::Relaxed);
                     HOSTS.iter().for_each(|host| sim.crash(*host));
                     side.iter().for_each(|host| world.lose_disk(host, fault == 7));
                     side.iter().for_each(|host| sim.bounce(*host));
