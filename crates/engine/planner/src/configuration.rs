@@ -123,6 +123,7 @@ pub(crate) fn physical_rules(exchange: &dyn ExchangeStrategy) -> Vec<Rule> {
             Rule::new("fewer_claims", |plan, _| plan_properties::optimize(plan))
                 .spilling_as("fewer_claims", |plan, _| plan_properties::optimize_for_spilling(plan)),
         ],
+        "ProjectionPushdown" => vec![Rule::new("ProjectionPushdown", plan_properties::push_projections).can_spill()],
         "SanityCheckPlan" => vec![
             Rule::new("null_peers", |plan, _| range_frames::wait_for_null_peers(plan)).can_spill(),
             Rule::new("one_probe_stream", |plan, _| in_subqueries::probe_in_one_stream(plan)).can_spill(),

@@ -21,6 +21,7 @@ use std::collections::HashSet;
 use std::fmt;
 use std::sync::Arc;
 
+use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNodeRecursion};
 use datafusion::common::{JoinType, Result, Statistics, internal_err};
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
@@ -28,6 +29,9 @@ use datafusion::physical_expr::equivalence::{EquivalenceClass, EquivalenceGroup}
 use datafusion::physical_expr::expressions::{Column, Literal};
 use datafusion::physical_expr::utils::collect_columns;
 use datafusion::physical_expr::{EquivalenceProperties, PhysicalExpr};
+use datafusion::physical_optimizer::PhysicalOptimizerRule;
+use datafusion::physical_optimizer::projection_pushdown::ProjectionPushdown;
+use datafusion::physical_optimizer::sanity_checker::SanityCheckPlan;
 use datafusion::physical_plan::aggregates::{AggregateExec, AggregateMode};
 use datafusion::physical_plan::execution_plan::{CardinalityEffect, replace_children_if_necessary};
 use datafusion::physical_plan::filter::FilterExec;
@@ -54,6 +58,21 @@ pub fn optimize_for_spilling(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn Exe
         Some(grouping) if *grouping.mode() != AggregateMode::Partial => Some(TrustedProperties::None),
         _ => trusted_properties(plan),
     })
+}
+
+/// Pushes projections down, unless that loses a property because of which a sort or an exchange was omitted. A filter
+/// that absorbs a projection, for example, no longer declares that `abs(x)` is constant after `abs(x) = 1`.
+pub fn push_projections(plan: Arc<dyn ExecutionPlan>, options: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
+    let pushed = ProjectionPushdown::new().optimize(Arc::clone(&plan), options)?;
+    if Arc::ptr_eq(&pushed, &plan) || meets_requirements(&pushed, options) || !meets_requirements(&plan, options) {
+        return Ok(pushed);
+    }
+    Ok(plan)
+}
+
+/// Returns whether each operator's inputs declare the order and the partitioning that it needs.
+fn meets_requirements(plan: &Arc<dyn ExecutionPlan>, options: &ConfigOptions) -> bool {
+    SanityCheckPlan::new().optimize(Arc::clone(plan), options).is_ok()
 }
 
 fn restrict(
