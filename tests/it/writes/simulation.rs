@@ -27,11 +27,11 @@ use overlay_client::tables::UploadCount;
 use overlay_cluster::consensus::WriteMode;
 use overlay_cluster::tables::ChangeId;
 use overlay_config::{Config, HttpPort, JoiningProcess, ProcessConfig};
-use overlay_core::Role;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::{FailureKind, Reason};
 use overlay_core::api::request::QuerySpec;
 use overlay_core::row_counts::RowCounts;
+use overlay_core::{Role, Team};
 use overlay_node::Node;
 use overlay_runtime::environment::Environment;
 use overlay_runtime::key_file;
@@ -316,46 +316,12 @@ impl WriteSimulation {
         let client = self.client(0);
         sleep(Duration::from_millis(rng.u64(1_000..15_000))).await;
         let team = rng.choice(self.config.team_ranges().into_keys());
-        let offer = JoinApplication {
-            id: None,
-            admitted_ms: 0,
-            name: Some("N".into()),
-            team,
-            host: "n".into(),
-            port: PORT,
-            token: None,
-            contact: None,
-        };
-        // A failed attempt may have been admitted. If N gave up, it would remain a member that never responds.
-        let acceptance = loop {
-            match client.call_leader(|node| node.members().join(offer.clone())).await {
-                Ok(acceptance) => break acceptance,
-                Err(_) => sleep(Duration::from_secs(1)).await,
-            }
-        };
-        let process = ProcessConfig {
-            id: acceptance.id.clone(),
-            role: Role::Worker,
-            team: acceptance.team,
-            host: "n".into(),
-            port: PORT,
-            listen_address: None,
-            http_port: HttpPort::Off,
-            postgres_port: None,
-            device_address: None,
-            acme: None,
-            gossip_port: None,
-            neighbors: acceptance.neighbors,
-            holds_data: true,
-        };
-        let joining = JoiningProcess { process: &process, state_dir: &self.config.state_dir, dataset_root: None };
-        let mut config = Config::from_shared_json(&acceptance.shared_config, joining)?;
-        (config.limits.threads, config.plaintext, config.clients_insecure) = (1, true, true);
-        let mut node = Node::start(Arc::new(config), &acceptance.id, environment).await?;
+        let mut node = join(&client, &self.config, team, environment).await?;
+        let id = "N".into();
         let leaving = async {
             loop {
                 sleep(Duration::from_millis(rng.u64(500..15_000))).await;
-                let _ = client.call_leader(|node| node.members().leave(&acceptance.id)).await;
+                let _ = client.call_leader(|node| node.members().leave(&id)).await;
             }
         };
         tokio::select! {
@@ -541,6 +507,51 @@ fn copy_tree(from: &Path, to: &Path) {
             false => drop(fs::copy(entry.path(), to.join(entry.file_name())).unwrap()),
         }
     }
+}
+
+/// Joins `cluster` as node N on the host `n`, and starts that node.
+pub async fn join(
+    client: &Client,
+    cluster: &Config,
+    team: Option<Team>,
+    environment: Environment,
+) -> turmoil::Result<Node> {
+    let offer = JoinApplication {
+        id: None,
+        admitted_ms: 0,
+        name: Some("N".into()),
+        team,
+        host: "n".into(),
+        port: PORT,
+        token: None,
+        contact: None,
+    };
+    // A failed attempt may have been admitted. If N gave up, it would remain a member that never responds.
+    let acceptance = loop {
+        match client.call_leader(|node| node.members().join(offer.clone())).await {
+            Ok(acceptance) => break acceptance,
+            Err(_) => sleep(Duration::from_secs(1)).await,
+        }
+    };
+    let process = ProcessConfig {
+        id: acceptance.id.clone(),
+        role: Role::Worker,
+        team: acceptance.team,
+        host: "n".into(),
+        port: PORT,
+        listen_address: None,
+        http_port: HttpPort::Off,
+        postgres_port: None,
+        device_address: None,
+        acme: None,
+        gossip_port: None,
+        neighbors: acceptance.neighbors,
+        holds_data: true,
+    };
+    let joining = JoiningProcess { process: &process, state_dir: &cluster.state_dir, dataset_root: None };
+    let mut config = Config::from_shared_json(&acceptance.shared_config, joining)?;
+    (config.limits.threads, config.plaintext, config.clients_insecure) = (1, true, true);
+    Ok(Node::start(Arc::new(config), &acceptance.id, environment).await?)
 }
 
 /// Advances the simulation by `millis`. Returns whether all clients have finished.
