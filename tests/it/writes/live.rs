@@ -2,8 +2,10 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::sync::Arc;
 use std::time::Duration;
 
+use overlay_client::Client;
 use overlay_cluster::tables::ChangeId;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
@@ -15,8 +17,10 @@ use overlay_transport::objects::ObjectRequest;
 use overlay_transport::services::TableEdit;
 use serde_json::json;
 
-use super::live_cluster::{LiveCluster, START_S, post};
+use super::live_cluster::{LiveCluster, START_S, client, post};
 use super::merges::merge_problems;
+use super::simulation::join;
+use crate::membership::simulation::environment;
 use crate::support::client::{collect_result, sql};
 use overlay_core::{flags, site_edits};
 
@@ -315,11 +319,17 @@ fn damage_to_the_only_copy_is_reported_and_writes_continue() {
 #[test]
 #[ignore = "long"]
 fn earlier_log_waits_for_a_later_one_and_survives_its_abandonment() {
-    for (does_return, expected) in [(true, "x|2 y|1"), (false, "x|1 y|1")] {
+    for (does_return, is_damaged, expected) in
+        [(true, false, "x|2 y|1"), (false, false, "x|1 y|1"), (false, true, "y|1")]
+    {
         let mut cluster = LiveCluster::start(&["a", "b", "c"], 0);
-        // The only intact copy of the first log is on A, and that of the second on C.
-        cluster.write("a", &[("t,s=x v=1i", 0), ("t,s=y v=1i", 0)]);
+        // The only copy of the first log is on A, and that of the second on C.
+        cluster.write("a", &[("t,s=x v=1i", 0)]);
+        cluster.write("a", &[("t,s=y v=1i", 0)]);
         cluster.sim.crash("a");
+        if is_damaged {
+            damage_segment(&cluster, "a", |bytes| flipped(bytes, 100));
+        }
         damage_segment(&cluster, "b", |_| None);
         restart(&mut cluster, "b");
         cluster.advance(15);
@@ -339,8 +349,45 @@ fn earlier_log_waits_for_a_later_one_and_survives_its_abandonment() {
             edit(&mut cluster, "a", TableEdit::AbandonLog { keep: None }).unwrap();
         }
         cluster.advance(15);
+        if is_damaged {
+            assert_eq!(reported_gaps(&mut cluster).1, 1);
+            edit(&mut cluster, "a", TableEdit::AbandonLog { keep: None }).unwrap();
+        }
         assert_eq!(cluster.query("a", ROWS).unwrap(), expected);
     }
+}
+
+#[test]
+#[ignore = "long"]
+fn node_with_a_copy_of_a_missing_log_leaves_only_after_its_abandonment() {
+    let mut cluster = LiveCluster::start_with(&["a"], 0, |json| json["replicas"] = 2.into());
+    let config = Arc::clone(&cluster.config);
+    cluster.sim.host("n", move || {
+        let config = Arc::clone(&config);
+        async move {
+            let mut node = join(&client(&config, &["a"])(), &config, None, environment(1)).await?;
+            Ok(node.run().await.map(drop)?)
+        }
+    });
+    cluster.advance(10);
+    cluster.write("a", &[("t,s=x v=1i", 0)]);
+    cluster.write("a", &[("t,s=y v=2i", 0)]);
+    for host in ["a", "n"] {
+        damage_segment(&cluster, host, |bytes| flipped(bytes, 100));
+    }
+    restart(&mut cluster, "a");
+    cluster.advance(15);
+    let failure = cluster.call("a", remove_joined_node).unwrap_err();
+    assert!(failure.message.contains("N has a copy of a log that table \"t\" lacks"), "{failure}");
+
+    edit(&mut cluster, "a", TableEdit::AbandonLog { keep: None }).unwrap();
+    cluster.call("a", remove_joined_node).unwrap();
+    assert_eq!(cluster.query("a", ROWS).unwrap(), "y|2");
+}
+
+async fn remove_joined_node(client: Client) -> Result<(), Failure> {
+    let id = "N".into();
+    client.call_leader(|node| node.members().leave(&id)).await.map(drop)
 }
 
 #[test]
