@@ -129,6 +129,17 @@ run_steps() {
 # checks for arithmetic overflow, because their optimised program would be another long build.
 # A budget is an allowance, not a measurement. The summary names each check that exceeds it.
 slow_checks() {
+    # The checks of SQL come first, because new seeds fail them most often.
+    # They also require a share of conclusive statements, which smaller batches could miss by chance.
+    ## Compares generated statements on six nodes with PostgreSQL and DuckDB.
+    slow sql-fuzzer 240 with_oracles with OVERLAY_STATEMENTS=0..500 seeded OVERLAY_SEED 1 long_tests 2 results_match_postgresql_and_duckdb
+    ## Compares generated statements about gaps, `first`, `last` and the nearest row with PostgreSQL.
+    slow sql-time-series 90 with_oracles with OVERLAY_STATEMENTS=0..200 seeded OVERLAY_SEED 1 long_tests 1 time_series_match_postgresql
+    ## Compares generated statements with DuckDB, unoptimised plans, equivalent statements, one node and the mesh.
+    slow sql-equivalences 210 with_oracles with OVERLAY_STATEMENTS=0..200 seeded OVERLAY_SEED 1 long_tests 3 ten_thousand
+    ## Compares the fast paths with DataFusion's operators on random schemas and extreme values.
+    slow fast-paths 60 seeded OVERLAY_SEEDS 30 long_tests 1 fast_paths_match
+
     ## Runs up to seven simulated nodes during power loss, cut and delayed links, full disks and corrupt replicas, and episodes of smoke.
     slow query-simulation 150 seeded OVERLAY_SEEDS 10 long_tests 2 faults_never_cause
     ## Checks that each seed of the query simulation gives the same history twice.
@@ -140,16 +151,6 @@ slow_checks() {
     slow consensus-model 300 cargo_tests 1 --release -p overlay-cluster three_leaders -- --include-ignored --nocapture
     ## Explores the interleavings of processes in the host cache, with loom.
     slow host-cache-model 90 cargo_tests 1 -p overlay-host --features loom model -- --include-ignored --nocapture
-
-    # These tests also require a share of conclusive statements, which smaller batches could miss by chance.
-    ## Compares generated statements on six nodes with PostgreSQL and DuckDB.
-    slow sql-fuzzer 240 with_oracles with OVERLAY_STATEMENTS=0..500 seeded OVERLAY_SEED 1 long_tests 2 results_match_postgresql_and_duckdb
-    ## Compares generated statements about gaps, `first`, `last` and the nearest row with PostgreSQL.
-    slow sql-time-series 90 with_oracles with OVERLAY_STATEMENTS=0..200 seeded OVERLAY_SEED 1 long_tests 1 time_series_match_postgresql
-    ## Compares generated statements with DuckDB, unoptimised plans, equivalent statements, one node and the mesh.
-    slow sql-equivalences 210 with_oracles with OVERLAY_STATEMENTS=0..200 seeded OVERLAY_SEED 1 long_tests 3 ten_thousand
-    ## Compares the fast paths with DataFusion's operators on random schemas and extreme values.
-    slow fast-paths 60 seeded OVERLAY_SEEDS 30 long_tests 1 fast_paths_match
 
     ## Compares the hours of each instrument in a network of mixed makes with those that it has alone.
     slow mixed-makes 60 seeded OVERLAY_SEEDS 8 long_tests 1 instruments_have_the_hours
