@@ -75,6 +75,7 @@ const TYPE_DEPENDENT: RewritePass = RewritePass {
     nodes_first: &[],
     top_down: &[],
     bottom_up: &[
+        common_types::rewrite_nullif,
         integers::rewrite,
         decimals::rewrite,
         rounded_casts::rewrite,

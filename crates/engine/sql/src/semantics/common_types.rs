@@ -132,14 +132,8 @@ pub fn rewrite(mut expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> 
                 | unify(results.into_iter().chain(case.else_expr.as_deref_mut()), columns)?
                 | widen_first_result(case, columns)
         }
-        // The result has the type of the first argument.
         Expr::ScalarFunction(call) if call.name() == "nullif" && call.args.first().is_some_and(is_time) => {
-            let [value, other] = call.args.as_slice() else { return Ok(Transformed::no(expr)) };
-            let is_equal = rewrite(value.clone().eq(other.clone()), columns)?;
-            if is_equal.transformed {
-                expr = when(is_equal.data, lit(ScalarValue::Null)).otherwise(value.clone())?;
-            }
-            is_equal.transformed
+            return rewrite_nullif(expr, columns);
         }
         Expr::ScalarFunction(call) if COMMON_TYPE_FUNCTIONS.contains(&call.name()) => unify(&mut call.args, columns)?,
         // These print a boolean as a result does, and not as a cast does.
@@ -166,6 +160,23 @@ pub fn rewrite(mut expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> 
         _ => false,
     };
     Ok(Transformed::new_transformed(expr, is_changed || has_decimal_literals))
+}
+
+/// Replaces a `nullif` of times that have different types by a `CASE`, which has the type of the first argument.
+///
+/// Runs after type coercion too, because [`rewrite`] sees a subquery before its outer references have their final types.
+pub fn rewrite_nullif(expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> {
+    if let Expr::ScalarFunction(call) = &expr
+        && call.name() == "nullif"
+        && let [value, other] = call.args.as_slice()
+        && value.get_type(columns).is_ok_and(|data_type| common_type([&data_type]).is_some())
+    {
+        let is_equal = rewrite(value.clone().eq(other.clone()), columns)?;
+        if is_equal.transformed {
+            return when(is_equal.data, lit(ScalarValue::Null)).otherwise(value.clone()).map(Transformed::yes);
+        }
+    }
+    Ok(Transformed::no(expr))
 }
 
 /// Casts the first typed result of a `CASE` over numbers to the type of all results. Returns whether it had another.
