@@ -90,6 +90,16 @@ async fn driver_returns_same_rows_as_native_client() {
 }
 
 #[tokio::test]
+async fn forwarded_fetch_says_that_the_leader_was_lost() {
+    let mut cluster = start_pair().await;
+    let mut driver = driver(&cluster, "B").await;
+    let info = driver.execute("SELECT aqi FROM observations".to_owned(), None).await.expect("the query starts");
+    cluster.kill("A");
+    let error = read_batches(&mut driver, info).await.expect_err("only A had the result").to_string();
+    assert!(error.contains("lost the Leader") && error.contains("run the query again"), "{error}");
+}
+
+#[tokio::test]
 async fn last_message_carries_result_status() {
     let cluster = start_pair().await;
     let mut driver = driver(&cluster, "A").await;

@@ -37,8 +37,7 @@ const EXPECTED_ERRORS: [(&str, &[&str]); 7] = [
     ("redirected to the next Leader", &[": 307 ", "NOT_THE_LEADER"]),
     ("the contacted node was killed", &["at A: no response", "at A: the node is down"]),
     ("the connection to the Leader broke", &["transport error", "h2 protocol error", "tcp connect error"]),
-    // Flight SQL fetches a result in a second call, which a node forwards over a new connection.
-    ("the Leader died after it accepted the query", &["currently unavailable', message: \"Connection refused"]),
+    ("the Leader died after it accepted the query", &["lost the Leader that accepted the query"]),
     // A node aborts a streamed response when it loses the Leader, possibly before the headers have left its buffer.
     ("the response was visibly cut off", &[": 200 incomplete", ": 206 incomplete", "no response (HttpStream)"]),
     // A response to HEAD has no body that could name the cause.

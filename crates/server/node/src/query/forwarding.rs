@@ -117,6 +117,15 @@ impl QueryForwarder {
     }
 }
 
+/// Adds the cause and the remedy to the failure of a forwarded call that has lost the Leader. The client would otherwise
+/// take a message such as "Connection refused" for one about its own connection.
+pub fn explain_if_unreachable(mut failure: Failure) -> Failure {
+    if is_unreachable(&failure) {
+        failure.message = format!("lost the Leader that accepted the query ({}); run the query again", failure.message);
+    }
+    failure
+}
+
 /// Returns whether the Leader could not be reached. Failures that the Leader itself returns carry a reason.
 fn is_unreachable(failure: &Failure) -> bool {
     failure.kind == FailureKind::Unavailable && failure.reason.is_none()

@@ -6,7 +6,7 @@ use std::time::Duration;
 use arrow::array::RecordBatch;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
-use futures::{StreamExt, TryFutureExt};
+use futures::{StreamExt, TryFutureExt, TryStreamExt};
 use overlay_cluster::routing::trace::Trace;
 use overlay_core::TableSchema;
 use overlay_core::api::failure::Failure;
@@ -30,7 +30,7 @@ use tokio::runtime::Handle;
 use super::status::StatusView;
 use super::trace::Tracer;
 use crate::monitor::Monitor;
-use crate::query::forwarding::QueryForwarder;
+use crate::query::forwarding::{QueryForwarder, explain_if_unreachable};
 use crate::query::service::QueryService;
 
 /// How long the Leader may take to respond to a forwarded call, other than a query.
@@ -117,7 +117,7 @@ impl ClientService for ClientApi {
             match self.remote_owner(id) {
                 Some(leader) => {
                     let _call = Arc::clone(&self.node.forwarded_calls);
-                    leader.chunk(id, index, acknowledged_through, None).await
+                    leader.chunk(id, index, acknowledged_through, None).await.map_err(explain_if_unreachable)
                 }
                 None => self.queries.chunk(id, index, acknowledged_through).await,
             }
@@ -129,7 +129,7 @@ impl ClientService for ClientApi {
             match self.remote_owner(id) {
                 Some(leader) => {
                     let _call = Arc::clone(&self.node.forwarded_calls);
-                    leader.result_header(id).await
+                    leader.result_header(id).await.map_err(explain_if_unreachable)
                 }
                 None => self.queries.head(id).await,
             }
@@ -162,6 +162,7 @@ impl ClientService for ClientApi {
                 let call = Arc::clone(&self.node.forwarded_calls);
                 open_stream
                     .try_flatten_stream()
+                    .map_err(explain_if_unreachable)
                     .inspect(move |_| {
                         let _owned_by_stream = &call;
                     })
@@ -174,7 +175,7 @@ impl ClientService for ClientApi {
     fn cancel(&self, id: QueryId) -> BoxFuture<'_, Result<QueryState, Failure>> {
         Box::pin(async move {
             match self.remote_owner(id) {
-                Some(leader) => leader.cancel(id).await,
+                Some(leader) => leader.cancel(id).await.map_err(explain_if_unreachable),
                 None => self.queries.cancel(id),
             }
         })
@@ -206,7 +207,7 @@ impl ClientService for ClientApi {
     fn query_status(&self, id: QueryId) -> BoxFuture<'_, Result<QueryStatus, Failure>> {
         Box::pin(async move {
             match self.remote_owner(id) {
-                Some(leader) => leader.query_status(id).await,
+                Some(leader) => leader.query_status(id).await.map_err(explain_if_unreachable),
                 None => self.queries.status(id),
             }
         })
