@@ -22,17 +22,18 @@ fn minority_writes_only_after_it_is_forced_to_continue() {
 
     let uploads = sandbox.config().state_dir.join("nodes/A/uploads");
     eventually("A has deleted its uploads", || fs::read_dir(&uploads).unwrap().next().is_none().then_some(()));
-    ["D", "E", "F"].iter().for_each(|id| sandbox.kill(id));
+    // Three of the five voters fail together. One at a time, they would be replaced.
+    ["C", "D", "E", "F"].iter().for_each(|id| sandbox.kill(id));
     eventually("A has no majority", || {
         let output = sandbox.run(&["force-majority"]);
         output.stdout_text().contains("1 row of t without a reachable replica").then_some(())
     });
-    import(12, 1, &["only with a majority", "A reaches 3 of 6 members", "force-majority"]);
+    import(12, 1, &["only with a majority", "A reaches 2 of 5 voters", "force-majority"]);
     sandbox.run_expecting(&["force-majority", "--yes"], 0, &[]);
     import(13, 0, &[]);
 
-    // The others vote again once they are back, so the cluster survives the loss of two of the first three.
-    sandbox.run_expecting(&["up", "--only", "D,E,F", "--detach"], 0, &[]);
+    // The others vote again once they are back, so the cluster survives the loss of two members.
+    sandbox.run_expecting(&["up", "--only", "C,D,E,F", "--detach"], 0, &[]);
     import(26, 0, &[]);
     ["A", "C"].iter().for_each(|id| sandbox.kill(id));
     import(27, 0, &[]);

@@ -89,7 +89,7 @@ use std::time::Duration;
 use access_tokens::TokenReplica;
 use flooding::NeighborTable;
 use inventories::InventoryStore;
-use overlay_cluster::consensus::{Consensus, Standing};
+use overlay_cluster::consensus::{Consensus, Ranking, Standing};
 use overlay_cluster::routing::announcements::{Announcement, Announcements, NodeState, ReceiveOutcome};
 use overlay_cluster::routing::inventory::KnownPartition;
 use overlay_cluster::routing::placement::Placement;
@@ -167,7 +167,7 @@ struct MembershipState {
     sync: Synchronization,
     consensus: Consensus,
     /// The members in the order in which they should vote. Empty unless this node leads.
-    voter_ranking: Vec<NodeId>,
+    voter_ranking: Ranking,
     lease: Lease,
     loads: LiveLoads,
 }
@@ -248,7 +248,7 @@ impl Membership {
             readers: SnapshotReaders::default(),
             sync: Synchronization::new(nonce, now, Arc::clone(&wall_clock)),
             consensus: Consensus::new(nonce, config.write_mode, config.membership.voters, ledger),
-            voter_ranking: Vec::new(),
+            voter_ranking: Ranking::default(),
             lease: Lease::new(now),
             loads: LiveLoads::default(),
         };

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use overlay_cluster::consensus::rank_voters;
+use overlay_cluster::consensus::Ranking;
 use overlay_cluster::liveness::member_state::Evidence;
 use overlay_cluster::liveness::{Liveness, MemberState, ProbeVerdict};
 use overlay_cluster::routing::succession::UnlinkedNodes;
@@ -198,11 +198,11 @@ impl Membership {
         }
         self.follow_succession(state, now);
         if !self.is_leader() {
-            state.voter_ranking.clear();
+            state.voter_ranking = Ranking::default();
         } else if is_outdated || state.voter_ranking.is_empty() {
             // A member whose probes arrive, but to which no links lead, cannot vote either.
             let is_down = |id: &NodeId| *id != self.me && state.announcements.get(id).is_none();
-            state.voter_ranking = rank_voters(&topology.succession, &self.hosts(state), is_down);
+            state.voter_ranking = Ranking::new(&topology.succession, &self.hosts(state), is_down);
         }
     }
 }

@@ -235,10 +235,9 @@ impl Membership {
         Err(Failure::new(Reason::Storage, message).with_node(&self.me))
     }
 
-    /// Describes the members that `view` lacks, and those in it that cannot vote.
+    /// Describes the voters that `view` lacks, and those in it that cannot vote.
     pub(crate) fn no_majority(&self, state: &MembershipState, view: &View) -> Failure {
-        let mut members = &state.consensus.voters(view) | &view.members;
-        members.retain(|id| state.takes_part(id));
+        let members = state.consensus.voters(view);
         let (present, absent): (Vec<&NodeId>, Vec<&NodeId>) =
             members.iter().partition(|id| view.votes.contains_key(**id));
         let recovering = present.iter().copied().filter(|id| !view.votes[id].ledger.can_vote()).collect();

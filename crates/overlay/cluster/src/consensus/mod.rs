@@ -14,7 +14,7 @@
 //! There is no log either. Committed state is merged between neighbours, and the caller passes in only the votes of
 //! nodes whose committed state equals its own. Safety does not depend on who leads, or on how many nodes do.
 //!
-//! Only a few members vote. The Leader replaces them like any other change, with those that [`rank_voters`] prefers.
+//! Only a few members vote. The Leader replaces them like any other change, with those that a [`Ranking`] prefers.
 //!
 //! A node that has lost its ledger votes again only after a majority of the others has supported a ballot that began
 //! after the loss (Liskov and Cowling, "Viewstamped Replication Revisited", 2012, section 4.3).
@@ -25,6 +25,7 @@ mod forwarding_model;
 mod ledger;
 #[cfg(test)]
 mod model;
+mod ranking;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -33,9 +34,12 @@ use overlay_core::NodeId;
 use crate::tables::Stamp;
 pub use attempt::Attempt;
 pub use ledger::{Accepted, Ballot, Change, Ledger, Position, Standing, Vote};
+pub use ranking::Ranking;
 
 /// The default number of voters. Seven survive three simultaneous failures, and each further one costs a call per lease.
 pub const VOTERS_DEFAULT: usize = 7;
+/// The fewest voters that survive a failure.
+const VOTERS_MIN: usize = 3;
 
 /// The sides of a network split that accept changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -63,7 +67,7 @@ pub struct View<'a> {
     /// The members that should stop voting.
     pub leaving: BTreeSet<&'a NodeId>,
     /// The members in the order in which they should vote. Only a Leader needs it.
-    pub ranking: &'a [NodeId],
+    pub ranking: &'a Ranking,
     /// The votes to consider, including the node's own. They may be arbitrarily old.
     pub votes: BTreeMap<&'a NodeId, &'a Vote>,
 }
@@ -280,7 +284,7 @@ impl Consensus {
         view: &View<'a>,
         count: usize,
         is_candidate: impl Fn(&Vote) -> bool,
-    ) -> BTreeSet<&'a NodeId> {
+    ) -> Vec<&'a NodeId> {
         let current = self.voters(view);
         // A pair stays one until a member has left. One node could commit the change alone, while the other still writes.
         let is_pair = self.configured_mode.is_none() && self.mode(view) == WriteMode::Available;
@@ -291,11 +295,20 @@ impl Consensus {
     }
 
     /// Returns the best voters among the members that have caught up, unless those could decide nothing.
+    ///
+    /// A dead voter counts against every majority, so it stays only as one of [`VOTERS_MIN`]. The number is odd: a
+    /// further voter would survive no further failure, and a split into halves would stop both.
     fn next_voters(&self, view: &View) -> BTreeSet<NodeId> {
         let current = self.voters(view);
-        let next = self.best_voters(view, self.voters_max, |vote| vote.is_stored && vote.ledger.can_vote());
-        let needs_no_majority = self.configured_mode == Some(WriteMode::Available) && !next.is_empty();
-        let can_decide = needs_no_majority || view.has_majority_of(&next, |vote| vote.is_stored);
+        let mut best = self.best_voters(view, self.voters_max, |vote| vote.is_stored && vote.ledger.can_vote());
+        let needs_majority = self.configured_mode != Some(WriteMode::Available);
+        if needs_majority {
+            let live_count = best.iter().filter(|id| !view.ranking.is_down(id)).count();
+            best.truncate(VOTERS_MIN.max(live_count.saturating_sub(1) | 1));
+        }
+        let next = BTreeSet::from_iter(best);
+        let can_decide =
+            if needs_majority { view.has_majority_of(&next, |vote| vote.is_stored) } else { !next.is_empty() };
         if can_decide { next } else { current }.into_iter().cloned().collect()
     }
 }
@@ -305,28 +318,6 @@ impl View<'_> {
         let votes = voters.iter().filter_map(|id| self.votes.get(id));
         2 * votes.filter(|vote| vote.ledger.can_vote() && counts(vote)).count() > voters.len()
     }
-}
-
-/// Orders the members by their fitness to vote: live ones first, one from each host before a second from any, and otherwise as
-/// in `succession`. A member that is not in `hosts` has a host of its own.
-pub fn rank_voters(
-    succession: &[NodeId],
-    hosts: &BTreeMap<NodeId, String>,
-    is_down: impl Fn(&NodeId) -> bool,
-) -> Vec<NodeId> {
-    let mut members_by_host: BTreeMap<&str, usize> = BTreeMap::new();
-    let mut ranked = Vec::with_capacity(succession.len());
-    for id in succession {
-        let mut rank = if is_down(id) { usize::MAX } else { 0 };
-        if let (0, Some(host)) = (rank, hosts.get(id)) {
-            let earlier = members_by_host.entry(host).or_default();
-            rank = *earlier;
-            *earlier += 1;
-        }
-        ranked.push((rank, id));
-    }
-    ranked.sort_by_key(|(rank, _)| *rank);
-    ranked.into_iter().map(|(_, id)| id.clone()).collect()
 }
 
 #[cfg(test)]
@@ -343,20 +334,45 @@ mod tests {
         let vote = |process| Vote { process, ledger: ledger.clone(), is_stored: true, admitted: BTreeSet::new() };
         let votes: Vec<Vote> = (0..10).map(vote).collect();
         let mut leader = Consensus::new(0, None, 3, ledger.clone());
+        let ranking = &Ranking::new(&ids, &BTreeMap::new(), |_| false);
         let mut round_with = |count: usize| {
             let votes = ids.iter().zip(&votes).take(count).collect();
-            leader.lead(&View { members: ids.iter().collect(), leaving: BTreeSet::new(), ranking: &ids, votes });
+            leader.lead(&View { members: ids.iter().collect(), leaving: BTreeSet::new(), ranking, votes });
             leader.ledger.promised.round
         };
         assert_eq!([3, 3, 6, 7, 10].map(&mut round_with), [1, 1, 2, 2, 2]);
     }
 
+    /// Returns the voters that the first of `members` chooses. Each letter is a member.
+    fn next_voters(members: &str, voters: &str, down: &str, mode: Option<WriteMode>) -> String {
+        let ids = |letters: &str| Vec::from_iter(letters.chars().map(|id| NodeId::from(id.to_string().as_str())));
+        let members = ids(members);
+        let position = Position { epoch: 0, index: 1, voters: ids(voters).into_iter().collect() };
+        let ledger = Ledger { position, standing: Standing::Intact, ..Ledger::default() };
+        let vote = Vote { ledger: ledger.clone(), is_stored: true, ..Vote::default() };
+        let is_down = |id: &NodeId| down.contains(id.as_str());
+        let view = View {
+            members: members.iter().collect(),
+            leaving: BTreeSet::new(),
+            ranking: &Ranking::new(&members, &BTreeMap::new(), is_down),
+            votes: members.iter().filter(|id| !is_down(id)).map(|id| (id, &vote)).collect(),
+        };
+        join_ids(&Consensus::new(0, mode, VOTERS_DEFAULT, ledger).next_voters(&view), "")
+    }
+
     #[test]
-    fn voters_are_alive_and_spread_over_hosts() {
-        let succession = ["a1", "a2", "a3", "b1", "b2", "c1"].map(NodeId::from);
-        let hosts = succession.iter().map(|id| (id.clone(), id.as_str()[..1].to_owned())).collect();
-        let rank = |down: &str| join_ids(&rank_voters(&succession, &hosts, |id| down.contains(id.as_str())), " ");
-        assert_eq!(rank(""), "a1 b1 c1 a2 b2 a3");
-        assert_eq!(rank("a1 c1"), "a2 b1 a3 b2 a1 c1");
+    fn dead_voters_give_way_down_to_three() {
+        assert_eq!(next_voters("abcd", "abc", "c", None), "abd");
+        assert_eq!(next_voters("abcdefg", "abcdefg", "b", None), "acdef");
+        assert_eq!(next_voters("abcde", "abcde", "bc", None), "ade");
+        assert_eq!(next_voters("abc", "abc", "b", None), "abc");
+        assert_eq!(next_voters("ab", "ab", "b", None), "ab");
+        assert_eq!(next_voters("abcd", "abcd", "bc", Some(WriteMode::Available)), "abcd");
+    }
+
+    #[test]
+    fn number_of_voters_is_odd_except_in_a_pair() {
+        let counts = (1..=9).map(|size| next_voters(&"abcdefghi"[..size], "a", "", None).len());
+        assert_eq!(Vec::from_iter(counts), [1, 2, 3, 3, 5, 5, 7, 7, 7]);
     }
 }

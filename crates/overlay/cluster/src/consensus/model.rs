@@ -19,7 +19,7 @@ struct Cluster {
     /// The sets of nodes that a Leader may regard as leaving.
     leaving: &'static [&'static [usize]],
     /// The orders in which a Leader may prefer the nodes as voters, depending on which it regards as down.
-    rankings: Vec<[NodeId; NODES]>,
+    rankings: Vec<Ranking>,
     changes: u64,
     budget: Budget,
 }
@@ -180,16 +180,21 @@ impl Model for Cluster {
 
 const TAKEOVER: Budget = Budget { ballots: 1, lost_disks: 0, delayed_votes: 0 };
 
+fn ranking(ids: &[NodeId]) -> Ranking {
+    Ranking::new(ids, &BTreeMap::new(), |_| false)
+}
+
 fn three_voters(budget: Budget) -> Cluster {
     let ids = ["A", "B", "C"].map(NodeId::from);
-    let rankings = vec![ids.clone()];
+    let rankings = vec![ranking(&ids)];
     let mode = WriteMode::Majority;
     Cluster { ids, mode, voters: NODES, voters_max: NODES, leaving: &[&[]], rankings, changes: 2, budget }
 }
 
 /// Returns a cluster in which only `voters` nodes vote, and each Leader may replace any of them at any time.
 fn replaced_voters(voters: usize, budget: Budget) -> Cluster {
-    let rankings = [["A", "B", "C"], ["B", "C", "A"], ["C", "A", "B"]].map(|ids| ids.map(NodeId::from)).into();
+    let rankings =
+        [["A", "B", "C"], ["B", "C", "A"], ["C", "A", "B"]].map(|ids| ranking(&ids.map(NodeId::from))).into();
     Cluster { voters, voters_max: voters, rankings, ..three_voters(budget) }
 }
 
