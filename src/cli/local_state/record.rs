@@ -8,6 +8,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use overlay_cluster::identity::ClusterId;
 use overlay_config::{Config, HttpPort, JoiningProcess, ProcessConfig, join_host_port};
 use overlay_core::{NodeId, Role, Team};
 use overlay_host::files::FileLock;
@@ -74,6 +75,11 @@ impl JoinRecord {
     /// Returns when the node was admitted; see [`overlay_cluster::routing::JoinedNode::admitted_ms`].
     pub fn admitted_ms(&self) -> u64 {
         self.config(None).ok().and_then(|config| Some(config.members.get(&self.id)?.admitted_ms)).unwrap_or(0)
+    }
+
+    /// Returns the id of the node's cluster.
+    pub fn cluster_id(&self) -> Option<ClusterId> {
+        overlay_membership::stored_cluster_id(&self.config(None).ok()?, &self.id)
     }
 
     /// Returns the port that the node listens on.

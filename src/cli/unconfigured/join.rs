@@ -116,6 +116,7 @@ pub fn join(
             port: address.port,
             token: Some(secret.to_owned()),
             contact: None,
+            cluster: previous.as_ref().and_then(JoinRecord::cluster_id),
         };
         let response =
             runtime.block_on(request_join_with_retry(&peers, application, &access, must_share_key, wait_max));
@@ -164,7 +165,7 @@ pub fn join(
 /// Returns whether the same request may succeed later, or at another node.
 fn is_transient(failure: &Failure) -> bool {
     matches!(failure.kind, FailureKind::Unavailable | FailureKind::DeadlineExceeded | FailureKind::Cancelled)
-        || matches!(failure.reason, None | Some(Reason::NotTheLeader))
+        || matches!(failure.reason, None | Some(Reason::NotTheLeader | Reason::OtherCluster))
 }
 
 /// Requests admission. A new node cannot start without it, so it retries until a Leader is available.
@@ -181,10 +182,12 @@ async fn request_join_with_retry(
             "no address is known for the cluster; use `overlay node --join HOST:PORT`",
         ));
     }
+    let mut peers = peers.to_vec();
     let started = Instant::now();
     let mut delay = RETRY_DELAY_MIN;
     loop {
-        let failure = match request_join(peers, &application, access, must_share_key).await {
+        let failure = match request_join(&mut peers, &application, access, must_share_key).await {
+            Err(failure) if failure.reason == Some(Reason::OtherCluster) && !peers.is_empty() => continue,
             Err(failure) if application.id.is_none() && is_transient(&failure) => failure,
             outcome => return outcome,
         };
@@ -205,8 +208,10 @@ async fn request_join_with_retry(
 
 /// Finds the Leader through the first peer that responds, and sends it the join request. If the Leader is unavailable,
 /// a restarted member sends the request to that peer instead, and a new node lets that peer relay it.
+///
+/// A peer that turns out to belong to another cluster is removed from `peers`.
 async fn request_join(
-    peers: &[String],
+    peers: &mut Vec<String>,
     application: &JoinApplication,
     access: &ClusterAccess,
     must_share_key: bool,
@@ -233,29 +238,38 @@ async fn request_join(
         };
         check_key(&client).await.map(|()| (status, client))
     };
-    let probes = (0..).zip(peers).map(|(position, peer)| probe(position, peer).boxed_local());
-    let ((status, responder), _) = select_ok(probes).await?;
+    let probes = (0..).zip(&*peers).map(|(position, peer)| probe(position, peer).boxed_local());
+    let (status, responder) = select_ok(probes).await?.0;
     let join_timeout = if application.id.is_some() { REJOIN_TIMEOUT } else { JOIN_TIMEOUT };
     let join = async |client: &Client, contact| {
         let application = JoinApplication { contact, ..application.clone() };
         let result = timeout(join_timeout, client.node().members().join(application)).await;
         result.unwrap_or_else(|_| Err(Failure::new(Reason::Timeout, format!("{} did not respond", client.address()))))
     };
-    let Some(status) = status else { return Ok((join(&responder, None).await?, responder.address().to_owned())) };
-    let leader = status.members.iter().find(|member| member.process_id == status.leader);
+    let leader_name =
+        status.as_ref().map_or_else(|| responder.address().to_owned(), |status| status.leader.to_string());
+    let leader =
+        status.as_ref().and_then(|status| status.members.iter().find(|member| member.process_id == status.leader));
+    let contact =
+        status.as_ref().filter(|status| status.process_id != status.leader).map(|status| status.process_id.clone());
     let leader_address = leader.map(|leader| &leader.announced_address).filter(|address| !address.is_empty());
     let acceptance = match leader_address.map(|address| access.client(&[address])) {
         Some(leader) if check_key(&leader).await.is_ok() => match join(&leader, None).await {
             Err(failure) if application.id.is_some() && is_transient(&failure) => join(&responder, None).await,
-            Err(failure) if failure.reason.is_none() && status.process_id != status.leader => {
-                let relayed = access.through(responder.address()).client(&[leader.address()]);
-                join(&relayed, Some(status.process_id.clone())).await
+            Err(failure) if failure.reason.is_none() && contact.is_some() => {
+                join(&access.through(responder.address()).client(&[leader.address()]), contact).await
             }
             result => result,
         },
         _ => join(&responder, None).await,
     };
-    Ok((acceptance?, status.leader.to_string()))
+    if let Err(failure) = &acceptance
+        && failure.reason == Some(Reason::OtherCluster)
+    {
+        eprintln!("warning: not joining {}: {}", responder.address(), failure.message);
+        peers.retain(|peer| peer.trim_start_matches(TLS_SCHEME) != responder.address());
+    }
+    Ok((acceptance?, leader_name))
 }
 
 /// Resolves a name to all of its addresses, since several nodes may share one name.

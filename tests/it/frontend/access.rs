@@ -300,6 +300,7 @@ async fn try_token(address: &str, token: &str) -> Option<Reason> {
         port: 1,
         token,
         contact: None,
+        cluster: None,
     };
     Client::new(address).node().members().join(offer).await.expect_err("there is no such team").reason
 }

@@ -44,6 +44,7 @@ fn application(team: Option<&str>, name: Option<&str>) -> JoinApplication {
         port: free_address.port(),
         token: None,
         contact: None,
+        cluster: None,
     }
 }
 

@@ -525,6 +525,7 @@ pub async fn join(
         port: PORT,
         token: None,
         contact: None,
+        cluster: None,
     };
     // A failed attempt may have been admitted. If N gave up, it would remain a member that never responds.
     let acceptance = loop {

@@ -7,6 +7,7 @@
 //! - [`liveness`]: detects failed members with the SWIM protocol.
 //! - [`routing`]: link-state routing, replica placement, Leader succession, and the assignment of scans to replicas.
 //! - [`consensus`]: decides the order of changes by majority.
+//! - [`identity`]: the id that keeps clusters apart.
 //! - [`tables`]: the catalog of tables, replicated with version vectors.
 //! - [`tokens`]: the replicated table of access tokens.
 //! - [`alerts`], [`jobs`], [`notifications`], [`publications`] and [`devices`]: the other objects in the catalog.
@@ -39,6 +40,7 @@ pub mod alerts;
 pub mod consensus;
 pub mod devices;
 pub mod held;
+pub mod identity;
 pub mod jobs;
 pub mod liveness;
 pub mod notifications;

@@ -55,6 +55,7 @@ pub use shared::JoiningProcess;
 pub use value::{is_name, is_table_name, tile_origin};
 
 use overlay_cluster::consensus::WriteMode;
+use overlay_cluster::identity::ClusterId;
 use overlay_cluster::liveness::ProbeSettings;
 use overlay_cluster::routing::{Graph, JoinedNodes, MemberRole, Replicas, Topology, forwarding};
 use overlay_core::suggestion::suggestion;
@@ -167,6 +168,8 @@ pub struct Config {
     pub joined: Option<NodeId>,
     /// The member table that the joined process received when it was admitted. Not a key of the file.
     pub members: JoinedNodes,
+    /// The id of the cluster that admitted the joined process, if it had one. Not a key of the file.
+    pub cluster_id: Option<ClusterId>,
 }
 
 /// The background of a map. Each node serves its own, so hosts may differ.

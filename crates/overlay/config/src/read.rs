@@ -117,6 +117,7 @@ impl Draft {
             has_legacy_paths: false,
             joined: None,
             members: Default::default(),
+            cluster_id: None,
         })
     }
 }

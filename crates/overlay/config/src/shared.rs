@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use overlay_cluster::identity::ClusterId;
 use overlay_cluster::routing::{JoinState, JoinedNode, JoinedNodes, Replicas};
 use overlay_core::NodeId;
 use serde_json::{Map, Value, json};
@@ -10,8 +11,9 @@ use super::{Config, ConfigError, DEFAULT_TABLE, DatasetConfig, MapConfig, MapTil
 
 /// The directory under `state_dir` that stands in for the root of a dataset without files on this host.
 const NO_DATA_DIR: &str = "no-data";
-/// The key under which the member table is sent with the configuration.
+/// The keys under which the member table and the cluster's id are sent with the configuration.
 const MEMBERS_KEY: &str = "members";
+const CLUSTER_KEY: &str = "cluster_id";
 
 /// A joining node: its process settings and local directories.
 #[derive(Debug, Clone, Copy)]
@@ -23,10 +25,11 @@ pub struct JoiningProcess<'a> {
 }
 
 impl Config {
-    /// Serializes the shared settings as a configuration file, with the processes' current addresses and the member
-    /// table.
+    /// Serializes the shared settings as a configuration file, with the processes' current addresses, the cluster's
+    /// id and the member table.
     pub fn to_shared_json(
         &self,
+        cluster_id: Option<ClusterId>,
         members: &JoinedNodes,
         address_of: impl Fn(&NodeId) -> Option<(String, u16)>,
     ) -> String {
@@ -72,6 +75,7 @@ impl Config {
             "processes": self.processes.iter().filter(|(id, _)| self.is_shared(id)).map(process).collect::<Map<String, Value>>(),
         });
         object[MEMBERS_KEY] = json!(members);
+        object[CLUSTER_KEY] = json!(cluster_id);
         // Omitted if false, because nodes of an earlier release reject unknown keys.
         for (key, _) in [("tls", self.uses_tls()), ("plaintext", self.plaintext)].iter().filter(|(_, is_set)| *is_set) {
             object[*key] = json!(true);
@@ -101,7 +105,7 @@ impl Config {
     /// Builds a joining node's configuration from the output of [`Config::to_shared_json`].
     pub fn from_shared_json(shared: &str, joining: JoiningProcess) -> Result<Config, ConfigError> {
         let mut document: Value = serde_json::from_str(shared).unwrap_or_default();
-        let members = document.as_object_mut().and_then(|object| object.remove(MEMBERS_KEY));
+        let [members, cluster_id] = [MEMBERS_KEY, CLUSTER_KEY].map(|key| document.as_object_mut()?.remove(key));
         let mut config = Config::parse(document.to_string(), "configuration received from the cluster")?;
         // A Leader with TLS always sends that key. One from before TLS sent neither.
         config.plaintext |= !config.tls && !config.is_on_loopback();
@@ -115,6 +119,7 @@ impl Config {
             dataset.cache = dataset.root.join(super::CACHE_DIR);
         }
         config.state_dir = state_dir.to_owned();
+        config.cluster_id = cluster_id.and_then(|id| serde_json::from_value(id).ok());
         // Version 0.1.0 sent no member table, so add an entry for this node. Its version is 0, so any entry that the
         // node has stored takes precedence.
         config.members = members.and_then(|members| serde_json::from_value(members).ok()).unwrap_or_default();
@@ -148,10 +153,14 @@ impl Config {
         self.joined.as_ref() != Some(id)
     }
 
-    /// Returns whether `leave` can remove a member: one that joined, or the only process of the configuration.
+    /// Returns whether the cluster began as one node, which all others have joined. That node is an ordinary member.
+    pub fn has_grown_by_joins(&self) -> bool {
+        self.processes.keys().filter(|id| self.is_shared(id)).nth(1).is_none()
+    }
+
+    /// Returns whether `leave` can remove a member, and a new node can take its id: any but one of several configured ones.
     pub fn is_removable(&self, id: &NodeId) -> bool {
-        let mut configured = self.processes.keys().filter(|id| self.is_shared(id));
-        !configured.clone().any(|other| other == id) || configured.nth(1).is_none()
+        self.has_grown_by_joins() || !(self.processes.contains_key(id) && self.is_shared(id))
     }
 
     /// Returns the effective number of replicas. If `replicas` is not set, it is two while the cluster has joined
@@ -188,7 +197,7 @@ mod tests {
             };
             let state_dir = PathBuf::from("/state");
             let joining = JoiningProcess { process: &process, state_dir: &state_dir, dataset_root: None };
-            let shared = config.to_shared_json(&JoinedNodes::default(), |id| {
+            let shared = config.to_shared_json(Some(ClusterId(u64::MAX)), &JoinedNodes::default(), |id| {
                 (id.as_str() == "A").then(|| ("10.0.0.9".to_owned(), 99))
             });
             let joined = Config::from_shared_json(&shared, joining).unwrap_or_else(|error| panic!("{error}"));
@@ -196,9 +205,10 @@ mod tests {
             assert_eq!(fingerprint(&config).differences(&fingerprint(&joined)), Vec::<String>::new(), "{file}");
             assert_eq!((joined.leader().host.as_str(), joined.leader().port), ("10.0.0.9", 99));
             assert!(joined.members.extend_topology(&joined.topology(), 0).are_neighbors(&"N1".into(), &"B".into()));
+            assert_eq!(joined.cluster_id, Some(ClusterId(u64::MAX)));
             assert!(joined.default_dataset().root.starts_with("/state"));
             // The joined node may become Leader and admit others.
-            assert!(!joined.to_shared_json(&JoinedNodes::default(), |_| None).contains("N1"));
+            assert!(!joined.to_shared_json(None, &JoinedNodes::default(), |_| None).contains("N1"));
         }
     }
 }

@@ -176,6 +176,7 @@ impl NeighborTable {
             proposal: Vec::new(),
             members: JoinedNodes::default(),
             offers: Vec::new(),
+            cluster: None,
         };
         let mut origins = Vec::new();
         let mut entry_count = 0;
@@ -418,6 +419,7 @@ impl Membership {
             only_offers,
             &state.announcements,
         );
+        outgoing.update.cluster = state.cluster_id();
         let catalog = Arc::clone(state.tables.catalog());
         let Some(link) = state.neighbors.links.get_mut(neighbor) else { return outgoing };
         if !Arc::ptr_eq(&link.sent_members, state.members.nodes()) {

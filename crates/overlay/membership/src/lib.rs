@@ -9,6 +9,7 @@
 //!
 //! State:
 //!
+//! - `cluster_id`: keeps other clusters out.
 //! - `local_state`: this node's own announcement.
 //! - `flooding`: link state and the announcements queued for each neighbour.
 //! - `routes`: the links on which those are sent at once, later or never.
@@ -57,6 +58,7 @@
 mod access_tokens;
 mod catalog;
 pub mod catalog_snapshot;
+mod cluster_id;
 pub mod context;
 mod fence;
 mod flooding;
@@ -110,6 +112,7 @@ use tokio::sync::{Notify, watch};
 
 pub use access_tokens::TokensHandle;
 pub use catalog::CatalogHandle;
+pub use cluster_id::stored_cluster_id;
 pub use flooding::OutgoingBatch;
 pub use inventories::has_stored_list;
 use lease::Lease;
@@ -228,6 +231,13 @@ impl Membership {
         if state_dir.has_lost_state() || is_joining {
             ledger.standing = Standing::Recovering;
         }
+        // A lost id is learned from a neighbour, unless the admission has brought it.
+        let initial_id = if state_dir.has_lost_state() {
+            config.cluster_id
+        } else {
+            cluster_id::initial_cluster_id(&config, members.nodes())
+        };
+        ledger.cluster = ledger.cluster.or(initial_id);
         let topology = member_table::build_topology(&config, members.nodes(), &me, 0);
         let source_partitions = update_list(inventories.stored().reported_by(&me));
         let ids = topology.members.keys().cloned().collect();
@@ -397,6 +407,7 @@ impl Membership {
         let mut is_incarnation_raised = false;
         let (incarnation, has_reconnected) = {
             let state = &mut *self.lock();
+            self.enter_cluster(state, update.cluster)?;
             let Some(has_reconnected) = state.neighbors.record_call(&update.from, now) else {
                 let message = format!("{} has no link to {}", self.me, update.from);
                 return Err(Failure::new(Reason::NotANeighbor, message).with_node(&self.me));

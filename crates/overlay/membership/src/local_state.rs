@@ -16,8 +16,8 @@ use overlay_core::{NodeId, PartitionId};
 use super::routes::Urgency;
 use super::{Membership, MembershipState, ProcessProperties};
 
-/// Enough for a single node to begin a ballot and commit two changes. Further steps wait for the next tick.
-const ANNOUNCEMENT_ROUNDS_MAX: usize = 8;
+/// Enough for a single node to begin a ballot, name the cluster and commit two changes. Further steps wait for the next tick.
+const ANNOUNCEMENT_ROUNDS_MAX: usize = 10;
 /// The least time from a change of this node's links until it announces a further link, or other costs.
 const NEW_LINK_INTERVAL_MIN: Duration = Duration::from_secs(1);
 const COST_INTERVAL_MIN: Duration = Duration::from_secs(8);

@@ -116,7 +116,9 @@ impl Membership {
     /// Takes the Leader's next step, and applies the change that it commits.
     pub(crate) fn advance_ledger(&self, state: &mut MembershipState, now: Moment) {
         let mut consensus = state.consensus.clone();
-        match consensus.advance(&state.deciding_view()) {
+        let view = state.deciding_view();
+        consensus.identify_cluster(&view);
+        match consensus.advance(&view) {
             Some(Change::Catalog(_)) => {
                 state.tables.commit();
                 state.sync.committed_at = now;

@@ -179,7 +179,7 @@ impl Membership {
     }
 
     /// Merges a neighbour's member table into this node's.
-    pub fn merge_member_table(&self, neighbor_table: JoinedNodes) {
+    pub(crate) fn merge_member_table(&self, neighbor_table: JoinedNodes) {
         let state = &mut *self.lock();
         if self.merge_members(state, &neighbor_table) {
             self.announce_locked(state, (self.clock)());

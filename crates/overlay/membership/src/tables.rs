@@ -10,6 +10,7 @@ use overlay_cluster::routing::JoinedNodes;
 use overlay_cluster::tables::{EntryPatch, Proposal, TableCatalog, TableEntry, WriterId};
 use overlay_config::Config;
 use overlay_core::NodeId;
+use overlay_core::api::failure::Failure;
 use overlay_runtime::journal::{Journal, JournalFiles};
 use overlay_runtime::state_dir::{CATALOG_FILE, StateDir, StateError, catalog_path};
 use overlay_transport::services::SharedStateUpdate;
@@ -60,13 +61,22 @@ impl Record {
 
 /// Reads the committed entries that a local node has stored, without writing. Returns `None` if that fails.
 pub fn stored_catalog(config: &Config, id: &NodeId) -> Option<TableCatalog> {
-    let files = JournalFiles::read(&catalog_path(config, id)).ok()?;
-    let (snapshot, changes) = files.replay::<Record, Record>().ok()??;
     let mut catalog = TableCatalog::default();
-    for patch in std::iter::once(snapshot).chain(changes).flat_map(|record| record.entries) {
+    for patch in stored_records(config, id)?.flat_map(|record| record.entries) {
         catalog.merge_patch(&patch);
     }
     Some(catalog)
+}
+
+/// Likewise, reads the node's ledger.
+pub(crate) fn stored_ledger(config: &Config, id: &NodeId) -> Option<Ledger> {
+    Some(stored_records(config, id)?.last()?.ledger)
+}
+
+fn stored_records(config: &Config, id: &NodeId) -> Option<impl Iterator<Item = Record> + use<>> {
+    let files = JournalFiles::read(&catalog_path(config, id)).ok()?;
+    let (snapshot, changes) = files.replay::<Record, Record>().ok()??;
+    Some(std::iter::once(snapshot).chain(changes))
 }
 
 impl CatalogReplica {
@@ -237,6 +247,7 @@ impl Membership {
             wanted_proposal: state.wanted_proposal().cloned(),
             members_digest: state.members.digest(),
             tokens_digest: state.tokens.digest(),
+            cluster: state.cluster_id(),
             ..SharedStateUpdate::default()
         }
     }
@@ -245,7 +256,11 @@ impl Membership {
     ///
     /// The response carries one kind of payload, which keeps it within the message limit: access tokens, else
     /// committed entries, else the proposal, else partition lists.
-    pub fn reconcile(&self, mut incoming: SharedStateUpdate) -> SharedStateUpdate {
+    ///
+    /// # Errors
+    /// `OTHER_CLUSTER`.
+    pub fn reconcile(&self, mut incoming: SharedStateUpdate) -> Result<SharedStateUpdate, Failure> {
+        self.enter_cluster(&mut self.lock(), incoming.cluster)?;
         self.merge_member_table(std::mem::take(&mut incoming.joined_nodes));
         self.tokens().merge(incoming.tokens);
         self.merge_tables(&incoming.entries, &incoming.proposal);
@@ -267,7 +282,7 @@ impl Membership {
         if !response.has_payload() {
             response.inventories = self.inventories_for(&incoming.list_versions);
         }
-        response
+        Ok(response)
     }
 
     pub(crate) fn merge_tables(&self, entries: &[EntryPatch], proposal: &[EntryPatch]) {

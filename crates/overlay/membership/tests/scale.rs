@@ -143,7 +143,7 @@ impl Simulation {
             let entry = JoinedNode { admitted_ms: number as u64, version: 0, state, team, host, port: 1, neighbors };
             founder.update_member(id(number), entry).unwrap();
         }
-        let shared = founder.config().to_shared_json(&founder.joined_nodes(), |_| None);
+        let shared = founder.config().to_shared_json(founder.cluster_id(), &founder.joined_nodes(), |_| None);
         let template = founder.config().leader().clone();
         for number in 1..size {
             let process = ProcessConfig { id: id(number), role: Role::Worker, host: host(number), ..template.clone() };
@@ -248,7 +248,7 @@ impl Simulation {
                 break;
             }
             self.count(sender, update.clone().into_wire().encoded_len());
-            update = self.nodes[receiver].membership.reconcile(update);
+            update = self.nodes[receiver].membership.reconcile(update).unwrap();
         }
     }
 

@@ -21,7 +21,7 @@ const COMPATIBLE_SINCE: &str = PROTOCOLS[PROTOCOLS.len() - 1].1;
 
 /// The format of a node's directory that this build writes. It reads all formats from 1, that of release 0.2.0.
 /// `docs/reference/disk_formats.md#changing-a-format` states when to raise it.
-pub const STATE_FORMAT: u32 = 3;
+pub const STATE_FORMAT: u32 = 4;
 
 /// Takes the place of the protocol version in the name of the directory with the stored inventories and placement.
 /// Changing it discards them, so it does not follow [`PROTOCOL_VERSION`].

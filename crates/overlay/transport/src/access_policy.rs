@@ -79,6 +79,7 @@ pub const GRPC_METHODS: &[(&str, Permission)] = &[
     ("/overlay.v1.Members/ConfirmAccessToken", Peer),
     ("/overlay.v1.Members/ChangeKey", Peer),
     ("/overlay.v1.Peer/Hello", Peer),
+    ("/overlay.v1.Peer/Identify", Peer),
     ("/overlay.v1.Peer/Announce", Peer),
     ("/overlay.v1.Peer/Scan", Peer),
     ("/overlay.v1.Peer/Trace", Peer),

@@ -121,6 +121,7 @@ impl Members for MemberAdapter {
             port,
             token: needs_token.then_some(request.token),
             contact: Wire::from_wire(request.contact).map_err(to_status)?,
+            cluster: Wire::from_wire(request.cluster).map_err(to_status)?,
         };
         let acceptance = self.0.join(application).await.map_err(to_status)?;
         Principal::of(&extensions).audit(&format!("admit the node {}", acceptance.id));
@@ -221,6 +222,7 @@ impl MemberConnection {
             host: application.host,
             port: u32::from(application.port),
             contact: application.contact.into_wire(),
+            cluster: application.cluster.into_wire(),
         };
         Wire::from_wire(self.client.clone().join(request).await.map_err(to_failure)?.into_inner())
     }

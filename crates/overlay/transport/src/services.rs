@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,6 +13,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
+use overlay_cluster::identity::ClusterId;
 use overlay_cluster::routing::JoinedNodes;
 use overlay_cluster::routing::announcements::{Announcement, Load};
 use overlay_cluster::routing::inventory::{Inventory, ListVersion};
@@ -49,6 +51,18 @@ pub struct Hello {
     /// A digest of each setting that must be equal on all nodes, by configuration key path.
     pub fingerprint: BTreeMap<String, u64>,
     pub kind: LinkKind,
+    pub cluster: Option<ClusterId>,
+}
+
+/// The node that has answered at an address.
+#[derive(Debug, Clone)]
+pub struct Identity {
+    pub process_id: NodeId,
+    pub cluster: Option<ClusterId>,
+    /// The random number of its process.
+    pub nonce: u64,
+    /// The address from which the call has come, if it has crossed a network. Set by the gRPC layer.
+    pub caller_host: Option<IpAddr>,
 }
 
 /// The reason that a link exists.
@@ -92,6 +106,7 @@ pub struct AnnouncementBatch {
     pub members: JoinedNodes,
     /// The announcements that the receiver probably has. It requests the others.
     pub offers: Vec<Offer>,
+    pub cluster: Option<ClusterId>,
 }
 
 /// Identifies an announcement.
@@ -228,6 +243,7 @@ pub struct SharedStateUpdate {
     pub tokens_digest: u64,
     /// All of the sender's access tokens, if the receiver reported another digest.
     pub tokens: Vec<AccessToken>,
+    pub cluster: Option<ClusterId>,
 }
 
 impl SharedStateUpdate {
@@ -371,6 +387,8 @@ pub struct JoinApplication {
     pub token: Option<String>,
     /// The member to which the node must be linked, because it cannot dial the Leader.
     pub contact: Option<NodeId>,
+    /// If `id` is set, the cluster to which the node belongs.
+    pub cluster: Option<ClusterId>,
 }
 
 /// The response to an accepted [`JoinApplication`].

@@ -97,7 +97,9 @@ pub async fn check_not_running(config: &Config, id: &NodeId) -> Result<(), NodeE
         if config.uses_tls() { Arc::new(DirectoryClient(config.tls_dir())) } else { Arc::new(Tcp) };
     let link = PeerLink::new(connector, Arc::new(move || Some(link_address.clone())), key);
     let fingerprint = fingerprint(config).keys().clone();
-    let hello = Hello { process_id: id.clone(), incarnation: 0, nonce: 0, fingerprint, kind: LinkKind::Configured };
+    let cluster = overlay_membership::stored_cluster_id(config, id);
+    let hello =
+        Hello { process_id: id.clone(), incarnation: 0, nonce: 0, fingerprint, kind: LinkKind::Configured, cluster };
     if is_id_in_use(&link, hello).await { Err(NodeError::already_running(id, &address)) } else { Ok(()) }
 }
 

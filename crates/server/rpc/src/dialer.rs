@@ -47,6 +47,7 @@ impl Dialer {
             nonce: membership.nonce(),
             fingerprint: node.fingerprint.keys().clone(),
             kind: LinkKind::Configured,
+            cluster: None,
         };
         Dialer { routes: Routes::new(&membership, direct, key), membership, reversed, hello, faults }
     }
@@ -90,11 +91,12 @@ impl Dialer {
 
     /// Returns a handshake in the name of `id`, which any other process with that id rejects with `ID_IN_USE`.
     pub fn hello_as(&self, id: &NodeId) -> Hello {
-        Hello { process_id: id.clone(), ..self.hello.clone() }
+        Hello { process_id: id.clone(), ..self.hello(LinkKind::Configured) }
     }
 
     /// Returns this node's handshake for a link of the given kind.
     pub fn hello(&self, kind: LinkKind) -> Hello {
-        Hello { kind, incarnation: self.membership.instance().incarnation, ..self.hello.clone() }
+        let incarnation = self.membership.instance().incarnation;
+        Hello { kind, incarnation, cluster: self.membership.cluster_id(), ..self.hello.clone() }
     }
 }

@@ -238,7 +238,7 @@ pub async fn reconcile_shared_state(membership: &Membership, link: &PeerLink) ->
     for _ in 0..SHARED_ROUNDS_MAX {
         let response = link.reconcile(request, CALL_TIMEOUT).await?;
         let may_have_more = response.has_payload();
-        request = membership.reconcile(response);
+        request = membership.reconcile(response)?;
         if !may_have_more && !request.has_payload() && request.joined_nodes.is_empty() {
             break;
         }

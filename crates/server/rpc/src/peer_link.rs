@@ -25,8 +25,8 @@ use overlay_transport::convert::replica::replica_fragment_from_wire;
 use overlay_transport::fault_injection::Throttle;
 use overlay_transport::grpc_status::{call_with_timeout, from_status, timeout_failure};
 use overlay_transport::services::{
-    AnnounceResponse, AnnouncementBatch, FetchRequest, ForwardedRows, Hello, HelloResponse, LogCall, LogReply,
-    ReplicaStream, RowOutcome, SharedStateUpdate,
+    AnnounceResponse, AnnouncementBatch, FetchRequest, ForwardedRows, Hello, HelloResponse, Identity, LogCall,
+    LogReply, ReplicaStream, RowOutcome, SharedStateUpdate,
 };
 use overlay_transport::wire::peer_client::PeerClient;
 use overlay_transport::{MESSAGE_BYTES_MAX, wire};
@@ -93,6 +93,11 @@ impl PeerLink {
     /// Performs the link handshake.
     pub async fn hello(&self, hello: Hello, timeout: Duration) -> Result<HelloResponse, Failure> {
         Wire::from_wire(call_with_timeout(timeout, self.client.clone().hello(hello.into_wire())).await?)
+    }
+
+    /// Returns the node that answers on this connection.
+    pub async fn identify(&self, timeout: Duration) -> Result<Identity, Failure> {
+        Wire::from_wire(call_with_timeout(timeout, self.client.clone().identify(wire::IdentifyRequest {})).await?)
     }
 
     /// Sends announcements to the neighbour.

@@ -11,14 +11,17 @@ use overlay_engine::message::ScanRequest;
 use overlay_scheduler::meter::Usage;
 use overlay_scheduler::share::Share;
 use overlay_transport::services::{
-    AnnounceResponse, AnnouncementBatch, FetchRequest, ForwardedRows, Hello, HelloResponse, LogCall, LogReply,
-    ReplicaStream, RowOutcome, SharedStateUpdate,
+    AnnounceResponse, AnnouncementBatch, FetchRequest, ForwardedRows, Hello, HelloResponse, Identity, LogCall,
+    LogReply, ReplicaStream, RowOutcome, SharedStateUpdate,
 };
 
 /// Handles calls from neighbours.
 pub trait PeerService: Send + Sync + 'static {
     /// Accepts or rejects a neighbour's link handshake.
     fn hello(&self, hello: Hello) -> BoxFuture<'_, Result<HelloResponse, Failure>>;
+
+    /// Tells a caller which node it has reached.
+    fn identify(&self) -> Identity;
 
     /// Applies a neighbour's announcements. `per_mb` is the time that a million bytes have recently taken on its
     /// connection. Must return quickly and not block.
@@ -46,7 +49,7 @@ pub trait PeerService: Send + Sync + 'static {
     fn confirm_removal(&self, id: &NodeId, version: u64) -> Result<(), Failure>;
 
     /// Merges the neighbour's replicated state and returns the state that the neighbour lacks.
-    fn reconcile(&self, update: SharedStateUpdate) -> SharedStateUpdate;
+    fn reconcile(&self, update: SharedStateUpdate) -> Result<SharedStateUpdate, Failure>;
 
     /// Charges a team for a direct read that the caller has served.
     fn charge(&self, share: &Share, usage: Usage);

@@ -33,7 +33,7 @@ use overlay_transport::grpc_status::to_status;
 use overlay_transport::interleaving::Flow;
 use overlay_transport::node_connection::LEADER_ONLY_HEADER;
 use overlay_transport::principal::Principal;
-use overlay_transport::services::{ClientService, ClientServices, HelloResponse};
+use overlay_transport::services::{ClientService, ClientServices, HelloResponse, Identity};
 use overlay_transport::wire::overlay_server::{Overlay, OverlayServer};
 use overlay_transport::wire::peer_server::{Peer, PeerServer};
 use overlay_transport::{
@@ -202,6 +202,12 @@ impl Peer for PeerServiceAdapter {
         Ok(Response::new(HelloResponse { is_over_unix_socket: caller.is_over_unix_socket, ..response }.into_wire()))
     }
 
+    async fn identify(&self, request: Request<wire::IdentifyRequest>) -> Result<Response<wire::Identity>, Status> {
+        let caller = request.extensions().get::<Caller>().filter(|caller| caller.is_remote());
+        let caller_host = caller.and_then(|caller| caller.host).map(|host| host.to_canonical());
+        Ok(Response::new(Identity { caller_host, ..self.0.identify() }.into_wire()))
+    }
+
     async fn announce(&self, request: Request<wire::AnnounceRequest>) -> Result<Response<wire::AnnounceReply>, Status> {
         let lease = request.extensions().get::<Caller>().and_then(|caller| caller.lease.as_ref());
         let per_mb = lease.and_then(ConnectionLease::measure_transfer);
@@ -283,7 +289,7 @@ impl Peer for PeerServiceAdapter {
         &self,
         request: Request<wire::SharedStateUpdate>,
     ) -> Result<Response<wire::SharedStateUpdate>, Status> {
-        Ok(Response::new(self.0.reconcile(parse(request)?).into_wire()))
+        respond(self.0.reconcile(parse(request)?))
     }
 }
 

@@ -224,6 +224,7 @@ pub(super) mod tests {
             is_voter: true,
         };
         let status = NodeStatus {
+            cluster_id: String::new(),
             process_id: "A".into(),
             role: Role::Leader,
             team: "green".into(),

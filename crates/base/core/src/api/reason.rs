@@ -286,6 +286,8 @@ reasons! {
     CannotUndo = "CANNOT_UNDO", FailedPrecondition, 409, "55000", FAILED;
     /// The configurations of two nodes differ.
     Fingerprint = "FINGERPRINT", FailedPrecondition, 409, "55000", FAILED;
+    /// Two nodes belong to different clusters.
+    OtherCluster = "OTHER_CLUSTER", FailedPrecondition, 409, "55000", FAILED;
     /// The request has no cluster key, or has the key of another cluster.
     ClusterKey = "CLUSTER_KEY", FailedPrecondition, 401, "28000", USAGE,
         "run the command in a node's directory, or copy cluster.key from a state directory that has it; restart nodes that use another key";
@@ -307,6 +309,8 @@ reasons! {
          configuration";
     /// A node tried to join with the identity of a node that has left the cluster.
     HasLeft = "HAS_LEFT", FailedPrecondition, 409, "55000", FAILED;
+    /// A node tried to join with an id that a later node has taken over.
+    Replaced = "REPLACED", FailedPrecondition, 409, "55000", FAILED;
     /// Removing the node would lose partitions that no other live member has.
     LastReplica = "LAST_REPLICA", FailedPrecondition, 409, "55000", FAILED;
     /// No link is configured between the two nodes.

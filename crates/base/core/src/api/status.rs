@@ -36,6 +36,8 @@ pub struct NodeStatus {
     pub table_rows: BTreeMap<String, u64>,
     pub pid: u32,
     pub incarnation: u64,
+    /// The id of the node's cluster. Empty until all members have met once.
+    pub cluster_id: String,
     /// A digest of the settings that must be equal on all nodes.
     pub fingerprint: String,
     /// The release of Overlay that the node runs.

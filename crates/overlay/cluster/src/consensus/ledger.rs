@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use overlay_core::NodeId;
 use serde::{Deserialize, Serialize};
 
+use crate::identity::ClusterId;
 use crate::tables::Stamp;
 
 /// The durable state of one node.
@@ -16,6 +17,9 @@ pub struct Ledger {
     /// The proposal with the highest ballot that the node has seen for the change after `position`.
     pub accepted: Option<Accepted>,
     pub standing: Standing,
+    /// The cluster to which the node belongs. It never changes once it is set.
+    #[serde(default)]
+    pub cluster: Option<ClusterId>,
 }
 
 /// Identifies one attempt to lead. A later round supersedes an earlier one.

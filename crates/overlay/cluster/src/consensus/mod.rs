@@ -31,6 +31,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use overlay_core::NodeId;
 
+use crate::identity::ClusterId;
 use crate::tables::Stamp;
 pub use attempt::Attempt;
 pub use ledger::{Accepted, Ballot, Change, Ledger, Position, Standing, Vote};
@@ -127,6 +128,21 @@ impl Consensus {
                 self.resign();
             }
             self.ledger.accept(accepted.clone());
+        }
+    }
+
+    /// Takes the cluster id of a node whose state this one is about to merge, unless it has one.
+    pub fn adopt_cluster(&mut self, cluster: Option<ClusterId>) {
+        self.ledger.cluster = self.ledger.cluster.or(cluster);
+    }
+
+    /// Gives the cluster its id if this node leads, and all members have promised its ballot without having one.
+    ///
+    /// No other Leader can do so too. It would need this node's promise, which ends this ballot or shows this id.
+    pub fn identify_cluster(&mut self, view: &View) {
+        let lacks_id = |vote: &Vote| vote.ledger.promised == self.ledger.promised && vote.ledger.cluster.is_none();
+        if self.leadership.is_some() && self.ledger.cluster.is_none() && self.is_unanimous(view, lacks_id) {
+            self.ledger.cluster = Some(ClusterId(self.process));
         }
     }
 

@@ -21,6 +21,8 @@ struct Cluster {
     /// The orders in which a Leader may prefer the nodes as voters, depending on which it regards as down.
     rankings: Vec<Ranking>,
     changes: u64,
+    /// Whether Leaders give the cluster an id.
+    identifies: bool,
     budget: Budget,
 }
 
@@ -57,6 +59,7 @@ enum Event {
         ranking: usize,
     },
     Propose,
+    Identify,
     Delay,
     LoseDisk,
 }
@@ -100,6 +103,7 @@ impl Model for Cluster {
             allow(Event::LoseDisk, state.budget.lost_disks > 0);
             allow(Event::Delay, state.budget.delayed_votes > 0);
             allow(Event::Propose, may_decide);
+            allow(Event::Identify, self.identifies);
             for leaving in self.leaving {
                 (0..self.rankings.len()).for_each(|ranking| allow(Event::Advance { leaving, ranking }, may_decide));
             }
@@ -125,6 +129,7 @@ impl Model for Cluster {
             }
             Event::Receive { from, follows } => {
                 let (from, vote) = from.map(|from| (from, before.nodes[from].vote(true))).or(before.delayed.clone())?;
+                node.adopt_cluster(vote.ledger.cluster);
                 node.learn(&vote.ledger, vote.ledger.proposal());
                 if follows {
                     node.follow(&vote);
@@ -140,6 +145,7 @@ impl Model for Cluster {
                     Stamp { counter: node.ledger.promised.round, writer: node.process.to_string().as_str().into() };
                 node.propose(stamp, &self.view(support, &[], 0));
             }
+            Event::Identify => node.identify_cluster(&self.view(support, &[], 0)),
             Event::Delay => {
                 state.budget.delayed_votes -= 1;
                 state.delayed = Some((me, node.vote(true)));
@@ -163,16 +169,27 @@ impl Model for Cluster {
             Property::always("one change per index", |_, state: &State| {
                 state.committed.iter().is_sorted_by(|a, b| a.0 < b.0)
             }),
-            Property::sometimes("a successor commits a write", |_, state: &State| {
-                state.committed.iter().any(|(_, change)| matches!(change, Change::Catalog(stamp) if stamp.counter > 0))
+            Property::always("one cluster id", |_, state: &State| {
+                BTreeSet::from_iter(state.nodes.iter().filter_map(|node| node.ledger.cluster)).len() <= 1
+            }),
+            Property::sometimes("all nodes get the id, if they may", |cluster: &Cluster, state: &State| {
+                !cluster.identifies || state.nodes.iter().all(|node| node.ledger.cluster.is_some())
+            }),
+            Property::sometimes("a successor commits a write", |cluster: &Cluster, state: &State| {
+                cluster.changes == 0
+                    || state
+                        .committed
+                        .iter()
+                        .any(|(_, change)| matches!(change, Change::Catalog(stamp) if stamp.counter > 0))
             }),
             Property::sometimes("the voters change, if they may", |cluster: &Cluster, state: &State| {
                 let initial = &cluster.ids[..cluster.voters];
                 cluster.leaving.len() * cluster.rankings.len() == 1
                     || state.nodes[2].ledger.position.voters.iter().ne(initial)
             }),
-            Property::sometimes("every node recovers", |_, state: &State| {
-                state.budget.lost_disks == 0 && state.nodes.iter().all(|node| node.ledger.can_vote())
+            Property::sometimes("every node recovers", |cluster: &Cluster, state: &State| {
+                cluster.changes == 0
+                    || state.budget.lost_disks == 0 && state.nodes.iter().all(|node| node.ledger.can_vote())
             }),
         ]
     }
@@ -188,7 +205,17 @@ fn three_voters(budget: Budget) -> Cluster {
     let ids = ["A", "B", "C"].map(NodeId::from);
     let rankings = vec![ranking(&ids)];
     let mode = WriteMode::Majority;
-    Cluster { ids, mode, voters: NODES, voters_max: NODES, leaving: &[&[]], rankings, changes: 2, budget }
+    Cluster {
+        ids,
+        mode,
+        voters: NODES,
+        voters_max: NODES,
+        leaving: &[&[]],
+        rankings,
+        changes: 2,
+        identifies: false,
+        budget,
+    }
 }
 
 /// Returns a cluster in which only `voters` nodes vote, and each Leader may replace any of them at any time.
@@ -198,13 +225,14 @@ fn replaced_voters(voters: usize, budget: Budget) -> Cluster {
     Cluster { voters, voters_max: voters, rankings, ..three_voters(budget) }
 }
 
-/// Checks stable voters, voters that leave, join or are replaced, and a lost disk.
+/// Checks stable voters, voters that leave, join or are replaced, a lost disk, and the choice of the cluster's id.
 fn check_scenarios(budget: Budget) {
     for cluster in [
         Cluster { changes: 3, ..three_voters(budget) },
         Cluster { leaving: &[&[], &[0], &[1, 2]], ..three_voters(budget) },
         Cluster { voters: 1, leaving: &[&[], &[0]], ..three_voters(budget) },
         three_voters(Budget { lost_disks: 1, ..budget }),
+        Cluster { changes: 0, identifies: true, ..three_voters(Budget { lost_disks: 1, ..budget }) },
         replaced_voters(1, budget),
         replaced_voters(2, budget),
         replaced_voters(2, Budget { lost_disks: 1, ..budget }),

@@ -12,9 +12,10 @@ use std::collections::BTreeMap;
 
 use overlay_core::{Link, NodeId, Role, Team};
 use serde::{Deserialize, Serialize};
-use xxhash_rust::xxh3::xxh3_64;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::{MemberRole, Topology, rings};
+use crate::identity::ClusterId;
 
 /// The maximum number of joined members.
 pub const MEMBERS_MAX: usize = 2000;
@@ -109,6 +110,14 @@ impl JoinedNodes {
         }
         // Serialization cannot fail because all map keys are strings.
         serde_json::to_vec(self).map_or(0, |json| xxh3_64(&json))
+    }
+
+    /// Returns the id for a cluster whose state has format 3 or earlier, and therefore none. All members know the first
+    /// admission, so they agree without a message, even if some are dead.
+    pub fn first_admission_id(&self) -> Option<ClusterId> {
+        let admissions = self.0.iter().filter(|(_, node)| node.admitted_ms != 0);
+        let (admitted_ms, id) = admissions.map(|(id, node)| (node.admitted_ms, id)).min()?;
+        Some(ClusterId(xxh3_64_with_seed(id.as_str().as_bytes(), admitted_ms)))
     }
 
     /// Merges one entry; returns whether the table changed.

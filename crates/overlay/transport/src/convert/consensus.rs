@@ -12,7 +12,7 @@ use crate::wire;
 const STANDINGS: [Standing; 3] = [Standing::Blank, Standing::Recovering, Standing::Intact];
 
 message! { Vote as wire::Vote { process, ledger, is_stored, admitted } }
-message! { Ledger as wire::Ledger { promised, position, accepted, standing } checked by check_ledger }
+message! { Ledger as wire::Ledger { promised, position, accepted, standing, cluster } checked by check_ledger }
 message! { Ballot as wire::Ballot { round, process } }
 message! { Position as wire::Position { epoch, index, voters } }
 required!(Ledger as wire::Ledger, "a vote has no ledger");

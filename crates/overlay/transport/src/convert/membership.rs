@@ -21,13 +21,14 @@ use super::bounds::{check_cores, check_partition_size};
 use super::{Wire, list_to_wire, message, representation, required};
 use crate::grpc_status::malformed;
 use crate::services::{
-    AnnounceResponse, AnnouncementBatch, ForceOutcome, Hello, HelloResponse, JoinAcceptance, KeyRotation, LeaveOutcome,
-    LinkKind, Offer,
+    AnnounceResponse, AnnouncementBatch, ForceOutcome, Hello, HelloResponse, Identity, JoinAcceptance, KeyRotation,
+    LeaveOutcome, LinkKind, Offer,
 };
 use crate::wire;
 use crate::wire::column_stats::Kind;
 
-message! { Hello as wire::HelloRequest { process_id, incarnation, nonce, fingerprint, kind } }
+message! { Hello as wire::HelloRequest { process_id, incarnation, nonce, fingerprint, kind, cluster } }
+message! { Identity as wire::Identity { process_id, cluster, nonce, caller_host } }
 message! {
     HelloResponse as wire::HelloReply {
         process_id, incarnation, newest_incarnation, nonce, is_over_unix_socket: over_unix_socket,
@@ -36,7 +37,7 @@ message! {
 }
 message! {
     AnnouncementBatch as wire::AnnounceRequest {
-        from, incarnation, announcements, bases, entries, proposal, members, offers,
+        from, incarnation, announcements, bases, entries, proposal, members, offers, cluster,
     }
 }
 message! { Offer as wire::Offer { origin, incarnation, sequence } }

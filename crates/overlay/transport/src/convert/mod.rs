@@ -18,9 +18,11 @@ pub mod table;
 pub mod trace;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
+use overlay_cluster::identity::ClusterId;
 use overlay_cluster::routing::Path;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::table_scope::TableScope;
@@ -96,6 +98,8 @@ pub(super) use {message, representation, required};
 
 unchanged!(bool, u32, u64, i64, f32, f64, String, Bytes, BTreeMap<String, u64>);
 representation!(NodeId as String, |id| id.to_string(), |name| Ok(name.as_str().into()));
+representation!(ClusterId as u64, |id| id.0, |number| Ok(ClusterId(number)));
+representation!(Option<IpAddr> as String, |ip| ip.map(|ip| ip.to_string()).unwrap_or_default(), |text| parse_ip(&text));
 representation!(Team as String, |team| team.to_string(), |name| Ok(name.as_str().into()));
 representation!(Role as String, |role| role.to_string(), |name| parse_role(&name));
 representation!(Date as String, |date| date.to_string(), |text| parse_date(&text));
@@ -114,6 +118,11 @@ pub fn list_to_wire<W, T: Wire<W> + Clone>(items: &[T]) -> Vec<W> {
 fn parse_role(name: &str) -> Result<Role, Failure> {
     let role = [Role::Leader, Role::TeamLeader, Role::Worker].into_iter().find(|role| role.to_string() == name);
     role.ok_or_else(|| malformed(format!("unknown role {name:?}")))
+}
+
+fn parse_ip(text: &str) -> Result<Option<IpAddr>, Failure> {
+    let ip = (!text.is_empty()).then(|| text.parse()).transpose();
+    ip.map_err(|_| malformed(format!("{text:.64} is not an IP address")))
 }
 
 fn parse_date(text: &str) -> Result<Date, Failure> {

@@ -16,7 +16,7 @@ message! {
     NodeStatus as wire::NodeStatus {
         process_id, role, team, state, waiting_for, rows, pid, incarnation, fingerprint, version, fingerprint_keys,
         unix_us, data_source, disk, links, leader, no_majority, unannounced_nodes, members, partitions,
-        unassigned_days, storage_warnings, is_configuration_rejected, table_rows,
+        unassigned_days, storage_warnings, is_configuration_rejected, table_rows, cluster_id,
     }
 }
 

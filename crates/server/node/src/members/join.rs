@@ -155,7 +155,7 @@ impl MemberService for MemberManager {
     }
 
     async fn join(&self, application: JoinApplication) -> Result<JoinAcceptance, Failure> {
-        let JoinApplication { id, admitted_ms, name, team, host, port, token, contact } = application;
+        let JoinApplication { id, admitted_ms, name, team, host, port, token, contact, cluster } = application;
         if id.is_none() || token.is_some() {
             self.node.ensure_synchronized_leader("members are added and removed").await?;
         }
@@ -165,6 +165,11 @@ impl MemberService for MemberManager {
         }
         let membership = &self.node.membership;
         let config = self.node.membership.config();
+        // The exact time of an admission proves it too. A member that has missed much may have derived another id.
+        let entry = id.as_ref().and_then(|id| membership.joined_nodes().get(id).cloned());
+        if entry.is_none_or(|entry| admitted_ms == 0 || entry.admitted_ms != admitted_ms) {
+            membership.check_cluster(cluster)?;
+        }
         // The node could not start, and would remain as a dead member.
         if !(config.uses_tls() || config.plaintext || is_loopback(&host)) {
             let message = format!(
@@ -242,7 +247,7 @@ impl MemberService for MemberManager {
             Some((host.trim_matches(['[', ']']).to_owned(), port.parse().ok()?))
         };
         let key = key_file::read_hex(config).map_err(|error| self.node.fail(Reason::Storage, error.to_string()))?;
-        let shared_config = config.to_shared_json(&membership.joined_nodes(), address_of);
+        let shared_config = config.to_shared_json(membership.cluster_id(), &membership.joined_nodes(), address_of);
         if let Some(admission) = &mut admission {
             admission.is_accepted = true;
         }

@@ -27,7 +27,7 @@ use overlay_core::{NodeId, PartitionId, Team};
 use overlay_membership::Membership;
 use overlay_membership::context::NodeContext;
 use overlay_rpc::dialer::Dialer;
-use overlay_transport::services::{Hello, LeaveOutcome};
+use overlay_transport::services::LeaveOutcome;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -242,10 +242,8 @@ impl DepartureManager {
             return Some(self.data.iter().flat_map(|data| data.replicas().ids()).collect());
         }
         let link = self.dialer.member(id);
-        // Another node may have taken over the address of a dead one. To check, send a handshake under the member's own
-        // id: the member rejects it, and the rejection names the node that responded.
-        let rejection = link.hello(Hello { nonce: 0, ..self.dialer.hello_as(id) }, CALL_TIMEOUT).await.err()?;
-        if rejection.node.as_ref() != Some(id) {
+        // Another node may have taken over the address of a dead one.
+        if !self.node.membership.is_member(id, &link.identify(CALL_TIMEOUT).await.ok()?) {
             return None;
         }
         Some(link.list_replicas(CALL_TIMEOUT).await.ok()?.into_iter().collect())

@@ -9,12 +9,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use overlay_cluster::routing::JoinedNodes;
 use overlay_core::api::problem::ProblemKind;
-use overlay_core::api::reason::Reason;
 use overlay_membership::context::NodeContext;
 use overlay_rpc::dialer::Dialer;
-use overlay_transport::services::SharedStateUpdate;
+use overlay_rpc::link_tasks::reconcile_shared_state;
 
 const ROUND_DELAY: Duration = Duration::from_secs(5);
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -42,7 +40,7 @@ pub async fn watch_name(node: Arc<NodeContext>, dialer: Dialer, name: String) ->
         if let Some(address) = found {
             let message = format!(
                 "A second cluster runs at {address}, which {name} also lists. The two were founded separately, so \
-                 their node ids and tables may conflict, and they do not merge by themselves."
+                 they never mix."
             );
             if second_cluster.is_none() {
                 tracing::warn!("{message} {REMEDY}");
@@ -69,33 +67,17 @@ async fn unknown_addresses(node: &NodeContext, name: &str) -> Vec<SocketAddr> {
     unknown.into_iter().collect()
 }
 
-/// Exchanges member tables with a node of this cluster. Returns `address` if it belongs to a second cluster.
+/// Reconciles the shared state with a node of this cluster. Returns `address` if it belongs to a second cluster.
 async fn visit(node: &NodeContext, dialer: &Dialer, address: SocketAddr) -> Option<SocketAddr> {
     let membership = &node.membership;
     let link = dialer.link_to(address.to_string());
-    // A request without a member table changes nothing, and the response has the whole table.
-    let request = |joined_nodes| {
-        let SharedStateUpdate { catalog, list_versions, tokens_digest, .. } = membership.shared_summary();
-        SharedStateUpdate { catalog, list_versions, tokens_digest, joined_nodes, ..SharedStateUpdate::default() }
-    };
-    let theirs = link.reconcile(request(JoinedNodes::default()), CALL_TIMEOUT).await.ok()?.joined_nodes;
-    let ours = membership.joined_nodes();
-    if share_an_admission(&ours, &theirs) {
-        membership.merge_member_table(theirs);
+    let identity = link.identify(CALL_TIMEOUT).await.ok()?;
+    if membership.check_cluster(identity.cluster).is_err() {
+        return Some(address);
+    }
+    if identity.cluster.is_some() && identity.cluster == membership.cluster_id() {
         // A failed call is repeated in a later round.
-        let _ = link.reconcile(request(JoinedNodes::clone(&ours)), CALL_TIMEOUT).await;
-        return None;
+        let _ = reconcile_shared_state(membership, &link).await;
     }
-    if theirs.is_empty() {
-        // This node may have reached itself. Any other founder rejects its handshake for one of these reasons.
-        let rejection = link.hello(dialer.hello_as(node.me()), CALL_TIMEOUT).await.err()?;
-        return matches!(rejection.reason, Some(Reason::IdInUse | Reason::Fingerprint)).then_some(address);
-    }
-    Some(address)
-}
-
-/// Returns whether two member tables belong to the same cluster. The founder's entry is alike in all clusters.
-fn share_an_admission(ours: &JoinedNodes, theirs: &JoinedNodes) -> bool {
-    let mut admissions = ours.iter().filter(|(_, entry)| entry.admitted_ms != 0);
-    admissions.any(|(id, entry)| theirs.get(id).is_some_and(|other| other.admitted_ms == entry.admitted_ms))
+    None
 }

@@ -24,8 +24,8 @@ use overlay_scheduler::cpu_pool::CpuPool;
 use overlay_scheduler::fairness::{Cost, Share};
 use overlay_scheduler::meter::Usage;
 use overlay_transport::services::{
-    AnnounceResponse, AnnouncementBatch, FetchRequest, ForwardedRows, Hello, HelloResponse, LinkKind, LogCall,
-    LogReply, ReplicaStream, RowOutcome, SharedStateUpdate,
+    AnnounceResponse, AnnouncementBatch, FetchRequest, ForwardedRows, Hello, HelloResponse, Identity, LinkKind,
+    LogCall, LogReply, ReplicaStream, RowOutcome, SharedStateUpdate,
 };
 
 use super::trace::Tracer;
@@ -59,6 +59,7 @@ impl PeerService for PeerApi {
         Box::pin(async move {
             let me = self.node.membership.me();
             let reject = |reason, message: String| Err(Failure::new(reason, message).with_node(me));
+            self.node.membership.check_cluster(hello.cluster)?;
             let peer_fingerprint = Fingerprint::from_keys(hello.fingerprint.clone());
             let differences = self.node.fingerprint.differences(&peer_fingerprint);
             if !differences.is_empty() {
@@ -90,6 +91,10 @@ impl PeerService for PeerApi {
                 is_over_unix_socket: false,
             })
         })
+    }
+
+    fn identify(&self) -> Identity {
+        self.node.membership.identity()
     }
 
     fn announce(&self, update: AnnouncementBatch, per_mb: Option<Duration>) -> Result<AnnounceResponse, Failure> {
@@ -177,7 +182,7 @@ impl PeerService for PeerApi {
         self.node.membership.confirm_removal(id, version)
     }
 
-    fn reconcile(&self, update: SharedStateUpdate) -> SharedStateUpdate {
+    fn reconcile(&self, update: SharedStateUpdate) -> Result<SharedStateUpdate, Failure> {
         self.node.membership.reconcile(update)
     }
 
@@ -256,6 +261,7 @@ impl PeerApi {
             incarnation: me.incarnation,
             nonce: self.node.membership.nonce(),
             fingerprint: self.node.fingerprint.keys().clone(),
+            cluster: self.node.membership.cluster_id(),
             // The same link, seen from this end.
             kind: match kind {
                 LinkKind::Configured => LinkKind::Configured,

@@ -73,6 +73,7 @@ impl StatusView {
             storage_warnings: membership.state_dir().warnings(),
             links,
             leader: membership.leader().id,
+            cluster_id: membership.cluster_id().map(|id| id.to_string()).unwrap_or_default(),
             no_majority: node.no_majority(),
             unannounced_nodes: catalog.unreported_nodes().to_vec(),
             unassigned_days: catalog.unassigned_days(|_, _| true),
