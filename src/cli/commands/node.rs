@@ -152,6 +152,7 @@ fn resolve_configured_node(global_args: &GlobalArgs, arguments: &NodeArgs) -> Re
         return Err(CliError::new(Exit::USAGE, message).hint("edit the configuration file, or use --dataset-root"));
     }
     let id = target.configured_node_id(id)?;
+    local_state::removals::check(&target.config.state_dir, Some(id.as_str()))?;
     match &arguments.advertise {
         Some(address) => Ok((target.with_advertised_address(&id, address)?, id)),
         None => Ok((target, id)),

@@ -1,7 +1,9 @@
 //! State that the CLI keeps in the project directory when there is no configuration file: the generated configuration
-//! of a cluster created here, the [`record`]s of nodes that joined another cluster, and the cluster key.
+//! of a cluster created here, the [`record`]s of nodes that joined another cluster, the [`removals`] and the cluster
+//! key.
 
 pub mod record;
+pub mod removals;
 
 use std::fs;
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
@@ -98,10 +100,23 @@ pub fn members(config: &Config) -> JoinedNodes {
     members
 }
 
-/// Cleans up the files of a node that has left the cluster, so that the next start in this directory creates a new
-/// node.
+/// Cleans up the files of a node that has left the cluster, and keeps it from starting again.
 pub fn retire(config: &Config, id: &NodeId, directory: RetiredDirectory) -> Result<(), CliError> {
     eprintln!("{id} has left the cluster");
+    // A failing disk is a common reason to remove a node, and must not fail the removal.
+    if let Err(error) = removals::record(&config.state_dir, id) {
+        eprintln!("warning: cannot record the removal ({error}); do not start this node again");
+    }
+    set_aside(config, id, directory)
+}
+
+/// Sets aside the files of a stopped node whose id another has taken over, so that it can join with them as a new node.
+pub fn set_aside_replaced(config: &Config, id: &NodeId) -> Result<(), CliError> {
+    eprintln!("another node has replaced {id}");
+    set_aside(config, id, RetiredDirectory::for_stopped_node(config, id).map_err(CliError::failed)?)
+}
+
+fn set_aside(config: &Config, id: &NodeId, directory: RetiredDirectory) -> Result<(), CliError> {
     let to_cli_error = |error: std::io::Error| {
         CliError::with_cause(Exit::FAILED, format!("cannot clean up the files of {id}"), &error)
     };

@@ -18,7 +18,8 @@ use serde_json::{Value, json};
 use crate::cli::arguments::{NodeArgs, OverrideArgs};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::local_state::{
-    NodeAddress, generated_config_path, installed_tls_dir, is_port_taken_over, project, rename_node_dir, state_path,
+    NodeAddress, generated_config_path, installed_tls_dir, is_port_taken_over, project, removals, rename_node_dir,
+    set_aside_replaced, state_path,
 };
 use crate::cli::target::{self, Target};
 
@@ -27,6 +28,7 @@ const DEFAULT_PORT: u16 = 60_051;
 
 /// Writes the configuration of a new single node and returns its address.
 pub fn create(arguments: &NodeArgs) -> Result<NodeAddress, CliError> {
+    removals::check(&state_path(), None)?;
     let create_error = |error: &dyn std::error::Error| {
         CliError::with_cause(Exit::FAILED, "cannot create a cluster in this directory", error)
     };
@@ -102,6 +104,16 @@ pub fn resume(arguments: &NodeArgs) -> Result<(Config, NodeId), CliError> {
     let Some(address) = &arguments.advertise else { return Ok((config, id)) };
     change_address(&id, port, &NodeAddress::advertised(address, config.plaintext))?;
     load_config()
+}
+
+/// Sets aside the node created in this directory if it has learned that another has taken over its id.
+pub fn set_aside_if_replaced() -> Result<(), CliError> {
+    let Ok(config) = Config::load(&generated_config_path()) else { return Ok(()) };
+    let id = &config.leader().id;
+    if state_dir::is_locked(&config, id) || state_dir::local_joined_nodes(&config, id).replacement_of(id, 0).is_none() {
+        return Ok(());
+    }
+    set_aside_replaced(&config, id)
 }
 
 /// Moves the node to a free port if another program has taken its port.

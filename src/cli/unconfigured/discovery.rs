@@ -29,7 +29,7 @@ use super::join::{BUSY_WAIT_MAX, invalid_address_error, join, local_ip_for, reso
 use crate::cli::access::TLS_SCHEME;
 use crate::cli::arguments::NodeArgs;
 use crate::cli::error::{CliError, Exit};
-use crate::cli::local_state::{self, NodeAddress, record};
+use crate::cli::local_state::{self, NodeAddress, record, removals};
 use crate::cli::target;
 
 /// The file of the state directory that has the name through which the node was started.
@@ -100,6 +100,7 @@ pub fn start(arguments: &NodeArgs, name: &str) -> Result<(Config, NodeId), CliEr
     let is_founder = local_state::generated_config_path().exists() && (has_name || !record::exists());
     let is_locked = |config: Config| config.processes.keys().any(|id| state_dir::is_locked(&config, id));
     let (config, id) = if !is_founder && !record::exists() {
+        removals::check(&local_state::state_path(), arguments.id.as_deref())?;
         discover(arguments, name)?
     } else {
         let started = Instant::now();
@@ -120,7 +121,7 @@ pub fn start(arguments: &NodeArgs, name: &str) -> Result<(Config, NodeId), CliEr
         // moved, the running node finds them.
         let outcome = if is_founder { bootstrap::resume(&moved) } else { join(&moved, None, &[]) };
         match outcome {
-            // The member has learned of its removal.
+            // The member has learned that it was removed or replaced.
             Err(_) if !is_founder && !record::exists() => return start(arguments, name),
             outcome => outcome?,
         }

@@ -22,7 +22,7 @@ use crate::cli::access::{ClusterAccess, TLS_SCHEME};
 use crate::cli::arguments::NodeArgs;
 use crate::cli::error::{CliError, Exit};
 use crate::cli::local_state::record::{JoinRecord, claim, claim_resumable};
-use crate::cli::local_state::{self, NodeAddress};
+use crate::cli::local_state::{self, NodeAddress, removals};
 use crate::cli::target::{self, Target};
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -83,6 +83,9 @@ pub fn join(
             check_result.map_err(|error| Target::from_config(config).node_error(&error))?;
             local_state::rename_node_dir(&previous.id, previous.listening_port(), previous.listening_port())?;
         }
+        if previous.is_none() {
+            removals::check(&local_state::state_path(), arguments.id.as_deref())?;
+        }
         let mut peers: Vec<String> = match (&resolved, &previous) {
             // The certificate may be for the name, and not for the addresses that it resolves to.
             (Ok(resolved), _) if tls_dir.is_some() && !resolved.is_empty() => {
@@ -132,6 +135,10 @@ pub fn join(
                 let directory = RetiredDirectory::for_stopped_node(&config, &previous.id);
                 let directory = directory.map_err(CliError::failed)?;
                 local_state::retire(&config, &previous.id, directory)?;
+                continue;
+            }
+            (Err(failure), Some(previous)) if failure.reason == Some(Reason::Replaced) => {
+                local_state::set_aside_replaced(&previous.config(None)?, &previous.id)?;
                 continue;
             }
             // An existing member needs no permission to start: the first one to restart waits for the others.

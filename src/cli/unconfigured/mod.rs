@@ -55,6 +55,9 @@ pub fn resolve_node(arguments: &NodeArgs) -> Result<(Target, NodeId), CliError> 
     }
     state_format::check_all_nodes(&state_path()).map_err(CliError::failed)?;
     local_state::save_key_from_env(&state_path())?;
+    if arguments.join.is_some() {
+        bootstrap::set_aside_if_replaced()?;
+    }
     let (mut config, id) = match &arguments.join {
         Some(invitation) => match discovery::shared_name(arguments) {
             Some(name) => discovery::start(arguments, name)?,

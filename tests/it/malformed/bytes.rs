@@ -17,7 +17,6 @@ const METHODS: [&str; 10] = [
     "Overlay/GetMetrics",
     "Overlay/Shutdown",
     "Peer/Hello",
-    "Peer/Identify",
     "Peer/Announce",
     "Peer/Scan",
 ];

@@ -128,7 +128,10 @@ impl Config {
             JoinedNode { admitted_ms: 0, version: 0, state: JoinState::Member, team, host, port, neighbors };
         config.members.merge(id.clone(), own_entry);
         // The joining node's links come from the member table, which changes while the node runs.
-        config.processes.insert(id, ProcessConfig { neighbors: Vec::new(), ..process.clone() });
+        let mut own = ProcessConfig { neighbors: Vec::new(), ..process.clone() };
+        // A node that takes over the first node's id also takes its place in the shared settings.
+        own.role = config.process(&id).map_or(own.role, |replaced| replaced.role);
+        config.processes.insert(id, own);
         config.joined = Some(process.id.clone());
         Ok(config)
     }
@@ -150,7 +153,7 @@ impl Config {
 
     /// Returns whether a process is in the configuration that all members share.
     pub(super) fn is_shared(&self, id: &NodeId) -> bool {
-        self.joined.as_ref() != Some(id)
+        self.joined.as_ref() != Some(id) || self.leader().id == *id
     }
 
     /// Returns whether the cluster began as one node, which all others have joined. That node is an ordinary member.

@@ -131,7 +131,8 @@ impl NodeContext {
             return Ok(());
         }
         self.membership.confirm_current(AGREEMENT_TIMEOUT).await.map_err(|failure| {
-            let remedy = "start it, or remove it with `overlay cluster leave --force` and the cluster key";
+            let remedy =
+                "start it, or remove it with `overlay cluster leave ID` and the cluster key if it is gone for good";
             self.fail(Reason::NoMajority, format!("{action} only by both members, but {}; {remedy}", failure.message))
         })
     }

@@ -130,13 +130,9 @@ impl Membership {
     /// Returns the evidence that another process has this node's id, if there is any.
     pub fn id_conflict(&self) -> Option<String> {
         let state = self.lock();
-        let admitted_ms = self.config.members.get(&self.me).map(|own_entry| own_entry.admitted_ms);
-        let entry = state.members.nodes().member(&self.me);
-        match entry.filter(|entry| admitted_ms.is_some_and(|own| own < entry.admitted_ms)) {
-            Some(later_entry) => Some(format!(
-                "it was admitted later, at {}; start this node with --join and without --id to rejoin with its replicas",
-                join_host_port(&later_entry.host, later_entry.port)
-            )),
+        let admitted_ms = self.config.members.get(&self.me).map_or(0, |own_entry| own_entry.admitted_ms);
+        match state.members.nodes().replacement_of(&self.me, admitted_ms) {
+            Some(later) => Some(format!("it was admitted later, at {}", join_host_port(&later.host, later.port))),
             None => state.neighbors.id_rejected_by().map(|neighbor| format!("{neighbor} has a link to it")),
         }
     }

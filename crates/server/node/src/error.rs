@@ -71,8 +71,9 @@ impl NodeError {
                 Some(hint.to_owned())
             }
             NodeError::IdInUse { .. } => Some(
-                "if this state directory is a copy, stop the original first, or join from an empty directory with \
-                 `overlay node --join HOST:PORT`"
+                "keep this directory, which may have the only copy of some rows. If the other node has replaced this one, \
+                 run `overlay node --join HOST:PORT` without --id, and it joins with its replicas. If one directory is \
+                 a copy of the other, run only the later one"
                     .to_owned(),
             ),
             NodeError::Tls(_) => Some(

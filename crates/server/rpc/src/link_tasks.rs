@@ -87,7 +87,13 @@ async fn call_neighbor(
             Err(failure) => {
                 let is_rejected = matches!(failure.kind, FailureKind::FailedPrecondition | FailureKind::AlreadyExists);
                 match failure.reason {
-                    Some(Reason::IdInUse) => membership.record_id_rejection(&neighbor),
+                    Some(Reason::IdInUse) => {
+                        // The member table tells the next start whether this node has been replaced.
+                        if membership.has_joined_nodes() {
+                            reconcile_with_neighbor(membership, &link, &neighbor).await;
+                        }
+                        membership.record_id_rejection(&neighbor);
+                    }
                     // The member tables differ: one of the two nodes has missed a join or a removal.
                     Some(Reason::NotANeighbor | Reason::NotAdopted) if membership.has_joined_nodes() => {
                         reconcile_with_neighbor(membership, &link, &neighbor).await;

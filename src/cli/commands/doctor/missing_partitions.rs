@@ -41,7 +41,7 @@ pub fn check(config: &Config, probes: &[Probe], config_flag: &str) -> Vec<Findin
                 "{table} may lack rows: one of its logs has no intact copy on a live node; it was stored on {nodes}"
             ),
             format!(
-                "start a node with an intact copy, or give up the rows with \
+                "start a node with an intact copy. Only if none can ever return, give up the rows with \
                  `overlay{config_flag} table resolve {table} --abandon-log`"
             ),
         ));

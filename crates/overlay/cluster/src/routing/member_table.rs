@@ -88,6 +88,11 @@ impl JoinedNodes {
         self.0.get(id).filter(|node| node.is_member())
     }
 
+    /// Returns the member that has taken over `id` from the node that was admitted at `admitted_ms`, if there is one.
+    pub fn replacement_of(&self, id: &NodeId, admitted_ms: u64) -> Option<&JoinedNode> {
+        self.member(id).filter(|node| node.admitted_ms > admitted_ms)
+    }
+
     /// Returns an entry in any state.
     pub fn get(&self, id: &NodeId) -> Option<&JoinedNode> {
         self.0.get(id)
@@ -157,8 +162,8 @@ impl JoinedNodes {
 
     /// Builds the topology from the configured topology and this table.
     ///
-    /// Joined nodes follow the configured ones in the succession, oldest first, so that a join never changes the
-    /// Leader. No link is added between two configured nodes.
+    /// The table's members follow the configured ones in the succession, oldest first. They include the node with which
+    /// the cluster began, which then has no role of its own. No link is added between two configured nodes.
     pub fn extend_topology(&self, configured: &Topology, version: u64) -> Topology {
         let mut members = configured.members.clone();
         // Of the configured nodes, only the founding node, which has the Leader role, can be removed through this
@@ -170,7 +175,7 @@ impl JoinedNodes {
         joined_members.sort_by_key(|(id, node)| (node.admitted_ms, *id));
         for (id, node) in &joined_members {
             let member = MemberRole { team: node.team.clone(), role: Role::Worker, holds_data: true };
-            members.entry((*id).clone()).or_insert(member);
+            members.insert((*id).clone(), member);
             succession.push((*id).clone());
         }
 

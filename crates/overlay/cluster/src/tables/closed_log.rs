@@ -149,7 +149,8 @@ pub fn describe_gap(table: &str, nodes: &[NodeId]) -> String {
     let nodes = join_ids(nodes, " or ");
     format!(
         "table {table:?} may lack rows, because the copies of one of its logs are damaged or unreachable, or it \
-         updates an unavailable partition; bring back that partition or an intact copy on {nodes}, or {abandon}"
+         updates an unavailable partition; bring back that partition or an intact copy on {nodes}. Only if neither can ever \
+         return, {abandon}"
     )
 }
 

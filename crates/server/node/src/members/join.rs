@@ -41,8 +41,8 @@ pub struct MemberManager {
 }
 
 impl MemberManager {
-    /// Checks the id that a new node requests. The id of an unreachable joined member may be reused, for example after
-    /// its disk was lost.
+    /// Checks the id that a new node requests. The id of an unreachable member may be reused, for example after its
+    /// disk was lost, unless the configuration file fixes that member.
     fn check_requested_id(&self, name: &NodeId) -> Result<(), Failure> {
         let membership = &self.node.membership;
         let truncated_id: String = name.as_str().chars().take(64).collect();
@@ -53,9 +53,7 @@ impl MemberManager {
             _ if !is_name(name.as_str()) => {
                 "is not a valid node id: expected 1 to 32 characters from A-Z, a-z, 0-9, _ and -"
             }
-            Some(id) if config.process(id).is_some() && config.joined.as_ref() != Some(id) => {
-                "is the id of a node in the configuration file; choose another id"
-            }
+            Some(id) if !config.is_removable(id) => "is the id of a node in the configuration file; choose another id",
             Some(id) if id != name || membership.is_alive(id) => "is already in use; every node needs a unique id",
             Some(_) | None => return Ok(()),
         };
@@ -81,26 +79,29 @@ impl MemberManager {
         };
         let hello = Hello { nonce: 0, ..self.dialer.hello_as(id) };
         let is_replaced = match entry.state {
-            JoinState::Configured => true,
-            JoinState::Left => admitted_ms <= entry.admitted_ms,
-            _ if admitted_ms < entry.admitted_ms => true,
+            JoinState::Left if admitted_ms == entry.admitted_ms => return Err(has_left_failure()),
+            _ if admitted_ms < entry.admitted_ms || !membership.config().is_removable(id) => true,
+            JoinState::Left => false,
             _ if !is_id_in_use(&self.dialer.member(id), hello).await => false,
             _ if admitted_ms > entry.admitted_ms => true,
             _ => {
                 let message = format!(
-                    "ID_IN_USE: another node has the id {id}: it runs at {}. If this state directory is a copy, stop \
-                     the original first, or join from an empty directory",
+                    "ID_IN_USE: another node has the id {id}: it runs at {}. One of the two state directories is a \
+                     copy; keep both until you know which is the later one, and run only that",
                     self.node.address_of(id)
                 );
                 return Err(self.node.fail(Reason::IdInUse, message));
             }
         };
-        if is_replaced { Err(has_left_failure()) } else { Ok(()) }
+        if is_replaced {
+            return Err(self.node.fail(Reason::Replaced, format!("a later node has taken over the id {id}")));
+        }
+        Ok(())
     }
 
     /// Chooses an id for a new node. The id is unique even if another Leader admits a node during a network split.
     ///
-    /// Only the configured Leader assigns plain ids, such as `N4`. It does so only after every member has announced
+    /// Only the first node in the succession assigns plain ids, such as `N4`. It does so only after every member has announced
     /// itself since the Leader started, because its member table may come from an old backup. In all other cases the id
     /// has a random suffix: `N4-7c1e09`.
     fn new_id(&self, joined: &JoinedNodes) -> Result<NodeId, Failure> {
@@ -115,7 +116,7 @@ impl MemberManager {
         let has_announced = |(id, node): (&NodeId, &JoinedNode)| {
             node.admitted_ms >= started_ms || membership.newest_incarnation(id) > 0
         };
-        if config.leader().id == *membership.me() && joined.members().all(has_announced) {
+        if membership.topology().succession.first() == Some(membership.me()) && joined.members().all(has_announced) {
             return Ok(name.as_str().into());
         }
         let suffix = self.node.new_query_id()?.0 & 0xff_ffff;
@@ -217,7 +218,8 @@ impl MemberService for MemberManager {
             return Err(self.node.fail(Reason::CatalogLimit, message));
         }
         // An absent member of a pair would continue to write alone.
-        if !is_rejoining && previous_entry.is_none() {
+        let is_new = !is_rejoining && !membership.topology().members.contains_key(&id);
+        if is_new {
             self.node.ensure_pair_is_complete("a third member is added").await?;
         }
         // Redeem the token after all validation, so that an invalid request does not consume it.
@@ -233,7 +235,6 @@ impl MemberService for MemberManager {
             JoinedNode { admitted_ms, version: 0, state, team: team.clone(), host, port, neighbors: neighbors.clone() };
         membership.update_member(id.clone(), entry.clone())?;
         // A node that replaces a dead member stays, because that member may have had replicas.
-        let is_new = !is_rejoining && previous_entry.is_none();
         let mut admission = is_new.then(|| self.applicants.admit(&id, entry));
         drop(admission_guard);
         if is_rejoining {

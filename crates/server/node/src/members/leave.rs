@@ -433,11 +433,12 @@ impl Drop for Handover<'_> {
             !active_handovers.contains(self.id)
         };
         let membership = self.membership();
-        if is_last && membership.is_leader() && membership.joined_nodes().has_state(self.id, JoinState::Leaving) {
-            let is_founder = membership.config().leader().id == *self.id;
-            if let Err(error) = self.set_state(if is_founder { JoinState::Configured } else { JoinState::Member }) {
-                tracing::warn!(id = %self.id, %error, "the handover could not be cancelled");
-            }
+        if is_last
+            && membership.is_leader()
+            && membership.joined_nodes().has_state(self.id, JoinState::Leaving)
+            && let Err(error) = self.set_state(JoinState::Member)
+        {
+            tracing::warn!(id = %self.id, %error, "the handover could not be cancelled");
         }
     }
 }

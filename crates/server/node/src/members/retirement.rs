@@ -28,6 +28,8 @@ pub struct RetiredDirectory {
     replica_directories: [PathBuf; 2],
     archive_dir: PathBuf,
     held_elsewhere: BTreeSet<PartitionId>,
+    /// Whether the directory has a copy of a log that may not have been flushed.
+    has_logs: bool,
 }
 
 impl RetiredDirectory {
@@ -37,14 +39,16 @@ impl RetiredDirectory {
             replica_directories: [state.replicas_dir(), state.uploads_dir()],
             archive_dir: config.state_dir.join(ARCHIVE_DIR),
             held_elsewhere,
+            has_logs: false,
         }
     }
 
     /// Finds the directory of a node that was removed while it was not running. Such a node could not confirm that
-    /// other members hold its replicas, so all of them are kept.
+    /// other members hold its replicas and its logs, so all of them are kept.
     pub fn for_stopped_node(config: &Config, id: &NodeId) -> io::Result<RetiredDirectory> {
         let state = StateDir::open(config, fingerprint(config), id, &Disk::default()).map_err(io::Error::other)?;
-        Ok(RetiredDirectory::new(config, &state, BTreeSet::new()))
+        let has_logs = fs::read_dir(state.wal_dir()).is_ok_and(|mut logs| logs.next().is_some());
+        Ok(RetiredDirectory { has_logs, ..RetiredDirectory::new(config, &state, BTreeSet::new()) })
     }
 
     /// Deletes the replicas that other members are confirmed to hold. If any replicas remain, archives the directory
@@ -67,7 +71,7 @@ impl RetiredDirectory {
         }
         // The aborted tasks of the node may not have released its lock yet.
         FileLock::remove(&self.directory.join(LOCK_FILE))?;
-        if !has_unconfirmed_replicas {
+        if !has_unconfirmed_replicas && !self.has_logs {
             return fs::remove_dir_all(&self.directory).map(|()| None);
         }
         fs::create_dir_all(&self.archive_dir)?;

@@ -53,7 +53,7 @@ pub(super) fn list(node: &NodeContext, metrics: &Metrics) -> Vec<Problem> {
     node.membership.with_announcements(|announcements| {
         for id in topology.members.keys().filter(|id| *id != node.me()) {
             if !announcements.is_reachable(id) {
-                let remedy = "Check its power and its network, or remove it with `overlay cluster leave --force`.";
+                let remedy = "Check its power and its network, or remove it with `overlay cluster leave ID` if it is gone for good.";
                 add(ProblemKind::Member, id.as_str(), format!("Node {id} does not respond."), remedy);
             } else if announcements.get(id).is_some_and(|member| member.is_disk_full || member.refuses_readings) {
                 let remedy = "Check its disk, and see its own problems in `overlay doctor`.";
