@@ -1,11 +1,13 @@
 //! Forms one cluster from nodes that all run `overlay node --join NAME:PORT` and share the cluster key.
 //!
 //! A new node listens on its address with a placeholder, and probes the other addresses of the name in rounds. It joins
-//! through any running node. If there is none, the waiting node with the lowest address founds the cluster, as in
+//! through any running node. If a new node waits at every address, the one with the lowest founds the cluster, as in
 //! Akka's Cluster Bootstrap.
 //!
-//! Invariant: a node reports that it is starting before the round that lets it found. Of two nodes that reach each
-//! other, at most one therefore founds, whatever the timing.
+//! Invariants:
+//! - No node founds while a listed address is silent, because a member with state may be about to start there.
+//! - A node reports that it is starting before the round that lets it found. Of two nodes that reach each other, at most
+//!   one therefore founds, whatever the timing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -40,7 +42,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 const ROUND_DELAY: Duration = Duration::from_millis(500);
 /// How long a node must remain the only candidate. Nodes that start with it need this time to appear in the name.
 const SETTLING_TIME: Duration = Duration::from_secs(5);
-/// How long a starting node may take between closing its placeholder and listening again.
+/// How long a node may take to listen again after closing its placeholder, or to return to the name after a restart.
 const REBIND_TIME_MAX: Duration = Duration::from_secs(20);
 /// How long a node waits for the name to list it, or any node that responds.
 const LOOKUP_WAIT_MAX: Duration = Duration::from_secs(30);
@@ -55,7 +57,10 @@ static PLACEHOLDER: Mutex<Option<Runtime>> = Mutex::new(None);
 /// The result of probing an address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Presence {
+    /// No node responds, and none is expected.
     Absent,
+    /// No node responds at an address of another host that the name lists.
+    Silent,
     /// A placeholder, with the address that it regards as its own.
     Waiting(SocketAddr),
     /// A node that is about to found or join, does not respond, or runs at an address that the name does not list.
@@ -144,13 +149,18 @@ fn discover(arguments: &NodeArgs, name: &str) -> Result<(Config, NodeId), CliErr
     let may_found = |address: &SocketAddr| arguments.plaintext || has_tls || address.ip().is_loopback();
     let started = Instant::now();
     let mut listed: BTreeSet<SocketAddr> = BTreeSet::new();
+    let mut listed_at = BTreeMap::new();
     let mut busy_at = BTreeMap::new();
+    let mut awaited = Vec::new();
     let mut own = None;
     let mut claimed_at = None;
     eprintln!("looking for other nodes at {name}");
     let contact = loop {
         let lookup = resolve(name);
         listed.extend(lookup.iter().flatten().copied());
+        listed_at.extend(lookup.iter().flatten().map(|address| (*address, Instant::now())));
+        // A name that cannot be looked up may still list the same addresses.
+        listed_at.retain(|_, at| lookup.is_err() || at.elapsed() < REBIND_TIME_MAX);
         if own.is_none() && record::check_readable().is_ok() {
             own = own_address(arguments, &listed).filter(|own| listed.contains(own) && may_found(own) && listen(own));
         }
@@ -169,7 +179,18 @@ fn discover(arguments: &NodeArgs, name: &str) -> Result<(Config, NodeId), CliErr
                 Presence::Absent if busy_at.get(&*address).is_some_and(|at| at.elapsed() < REBIND_TIME_MAX) => {
                     *presence = Presence::Busy;
                 }
+                Presence::Absent if listed_at.contains_key(&*address) && is_other_host(*address, own) => {
+                    *presence = Presence::Silent;
+                }
                 _ => {}
+            }
+        }
+        let silent = seen.iter().filter(|(_, presence)| *presence == Presence::Silent);
+        let silent = Vec::from_iter(silent.map(|(address, _)| address.to_string()));
+        if silent != awaited && started.elapsed() >= SETTLING_TIME {
+            awaited = silent;
+            if !awaited.is_empty() {
+                eprintln!("waiting for {}, where a member with data may start", awaited.join(", "));
             }
         }
         match decide(own, &seen, claimed_for) {
@@ -184,7 +205,15 @@ fn discover(arguments: &NodeArgs, name: &str) -> Result<(Config, NodeId), CliErr
         if started.elapsed() > wait_max {
             lookup.map_err(|error| invalid_address_error(name, &error))?;
             let message = format!("no cluster was found at {name} within {} s", wait_max.as_secs());
-            let hint = "a node starts one only if the name lists its address, and it has --plaintext or a certificate";
+            let hint = match awaited.as_slice() {
+                [] => "a node starts one only if the name lists its address, and it has --plaintext or a certificate"
+                    .into(),
+                silent => format!(
+                    "start the nodes at {}. To begin a new cluster without them, remove them from the name, or start \
+                     one node with --advertise instead of --join",
+                    silent.join(", ")
+                ),
+            };
             return Err(CliError::new(Exit::UNREACHABLE, message).hint(hint));
         }
         thread::sleep(ROUND_DELAY);
@@ -211,10 +240,17 @@ fn decide(own: Option<SocketAddr>, seen: &[(SocketAddr, Presence)], claimed_for:
     if let Some((address, _)) = seen.iter().find(|(_, presence)| *presence == Presence::Running) {
         return Step::Join(*address);
     }
-    if own.is_none() || seen.iter().any(|(_, presence)| *presence == Presence::Busy || precedes(*presence, own)) {
+    let prevents_founding = |presence| matches!(presence, Presence::Busy | Presence::Silent) || precedes(presence, own);
+    if own.is_none() || seen.iter().any(|(_, presence)| prevents_founding(*presence)) {
         return Step::Wait;
     }
     if claimed_for.is_some_and(|time| time >= SETTLING_TIME) { Step::Found } else { Step::Claim }
+}
+
+/// Returns whether a listed address is one at which another host's node would listen. A node listens in one address family,
+/// although the name may list its host in both.
+fn is_other_host(address: SocketAddr, own: Option<SocketAddr>) -> bool {
+    own.is_some_and(|own| own.is_ipv4() == address.is_ipv4()) && local_ip_for(address) != Some(address.ip())
 }
 
 /// Returns whether a waiting node would found the cluster before this one.
@@ -243,8 +279,8 @@ async fn probe(address: SocketAddr, own: Option<SocketAddr>) -> Presence {
     let response = String::from_utf8_lossy(&response[..length.unwrap_or(0)]);
     let (state, other) = response.trim_end().split_once(' ').unwrap_or_default();
     match other.parse::<SocketAddr>() {
-        // The name lists several addresses of this host.
-        Ok(other) if Some(other) == own => Presence::Absent,
+        // The name may list several addresses of a host, including this one.
+        Ok(other) if Some(other) == own => Presence::Waiting(other),
         Ok(other) if state == "waiting" => Presence::Waiting(other),
         Ok(_) => Presence::Busy,
         Err(_) => Presence::Running,
@@ -317,8 +353,8 @@ mod tests {
     }
 
     #[test]
-    fn lower_or_busy_node_prevents_founding() {
-        for other in [waiting(1), (address(3), Presence::Busy)] {
+    fn lower_busy_or_silent_node_prevents_founding() {
+        for other in [waiting(1), (address(3), Presence::Busy), (address(3), Presence::Silent)] {
             assert_eq!(decide(Some(address(2)), &[other], Some(SETTLING_TIME)), Step::Wait);
         }
     }
