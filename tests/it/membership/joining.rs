@@ -262,6 +262,7 @@ async fn last_member_is_admitted_and_the_next_is_refused() {
             host: "127.0.0.1".into(),
             port: 1,
             neighbors: Vec::new(),
+            router: None,
         };
         update.joined_nodes.merge(format!("N{number}").as_str().into(), dead);
     }

@@ -124,8 +124,16 @@ impl Config {
         // node has stored takes precedence.
         config.members = members.and_then(|members| serde_json::from_value(members).ok()).unwrap_or_default();
         let ProcessConfig { id, team, host, port, neighbors, .. } = process.clone();
-        let own_entry =
-            JoinedNode { admitted_ms: 0, version: 0, state: JoinState::Member, team, host, port, neighbors };
+        let own_entry = JoinedNode {
+            admitted_ms: 0,
+            version: 0,
+            state: JoinState::Member,
+            team,
+            host,
+            port,
+            neighbors,
+            router: None,
+        };
         config.members.merge(id.clone(), own_entry);
         // The joining node's links come from the member table, which changes while the node runs.
         let mut own = ProcessConfig { neighbors: Vec::new(), ..process.clone() };

@@ -194,11 +194,20 @@ impl Membership {
         true
     }
 
-    /// Returns the host of each member.
-    pub(crate) fn hosts(&self, state: &MembershipState) -> BTreeMap<NodeId, String> {
-        let configured = self.config.processes.values().map(|process| (&process.id, &process.host));
-        let joined = state.members.nodes().members().map(|(id, node)| (id, &node.host));
-        configured.chain(joined).map(|(id, host)| (id.clone(), host.clone())).collect()
+    /// Returns the failure domain of each member.
+    pub(crate) fn failure_domains(&self, state: &MembershipState) -> BTreeMap<NodeId, String> {
+        let ids = state.announcements.members();
+        ids.filter_map(|id| Some((id.clone(), self.failure_domain(state, id)?))).collect()
+    }
+
+    /// Returns the address that a member shares with those that fail together with it: that of its router, or else its host.
+    pub(crate) fn failure_domain(&self, state: &MembershipState, id: &NodeId) -> Option<String> {
+        let entry = state.members.nodes().get(id);
+        if let Some(router) = entry.and_then(|entry| entry.router) {
+            return Some(router.to_string());
+        }
+        let joined_host = state.members.nodes().member(id).map(|entry| &entry.host);
+        joined_host.or_else(|| self.config.process(id).map(|process| &process.host)).cloned()
     }
 
     fn set_member_table(&self, state: &mut MembershipState, next: JoinedNodes) {

@@ -112,8 +112,8 @@ impl PlacementHandle<'_> {
                 .any(|peer| peer.loaded_partitions.binary_search(id).is_ok() && is_cut_off(&peer.origin))
     }
 
-    /// Chooses the nodes for the copies of a new log: this one, and its successors. Those on other hosts come first,
-    /// and among them the near ones, because each write waits for every copy.
+    /// Chooses the nodes for the copies of a new log: this one, and its successors. One of each further failure domain
+    /// comes first, and among them the near ones, because each write waits for every copy.
     ///
     /// There are two even if partitions have one replica, and three from five members on, where a majority survives two
     /// failures. In the write mode `available` every member has one, so that any split closes the log, and each side
@@ -121,16 +121,19 @@ impl PlacementHandle<'_> {
     pub fn log_nodes(&self) -> Vec<NodeId> {
         let membership = self.membership;
         let joined = membership.joined_nodes();
-        let host = |node: &NodeId| {
-            let configured = membership.config.process(node).map(|process| &process.host);
-            configured.or_else(|| joined.member(node).map(|member| &member.host))
-        };
-        let mut nodes = self.log_candidates();
-        nodes.retain(|node| *node != membership.me);
+        let mut others = self.log_candidates();
+        others.retain(|node| *node != membership.me);
         let state = membership.lock();
-        nodes.sort_by_cached_key(|node| (host(node) == host(&membership.me), !state.routes.is_near(node)));
+        others.sort_by_cached_key(|node| !state.routes.is_near(node));
+        let mut domains = BTreeSet::from([membership.failure_domain(&state, &membership.me)]);
+        let mut nodes = vec![membership.me.clone()];
+        let mut in_same_domains = Vec::new();
+        for node in others {
+            let is_new_domain = domains.insert(membership.failure_domain(&state, &node));
+            if is_new_domain { &mut nodes } else { &mut in_same_domains }.push(node);
+        }
+        nodes.extend(in_same_domains);
         drop(state);
-        nodes.insert(0, membership.me.clone());
         if let Replicas::Count(count) = membership.config.effective_replicas(&joined)
             && membership.write_mode() == WriteMode::Majority
         {

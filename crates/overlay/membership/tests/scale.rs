@@ -140,7 +140,16 @@ impl Simulation {
         for number in 0..size {
             let state = if number == 0 { JoinState::Configured } else { JoinState::Member };
             let (team, host, neighbors) = ("all".into(), host(number), Vec::new());
-            let entry = JoinedNode { admitted_ms: number as u64, version: 0, state, team, host, port: 1, neighbors };
+            let entry = JoinedNode {
+                admitted_ms: number as u64,
+                version: 0,
+                state,
+                team,
+                host,
+                port: 1,
+                neighbors,
+                router: None,
+            };
             founder.update_member(id(number), entry).unwrap();
         }
         let shared = founder.config().to_shared_json(founder.cluster_id(), &founder.joined_nodes(), |_| None);

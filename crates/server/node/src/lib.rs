@@ -307,6 +307,7 @@ mod tests {
             host: "127.0.0.1".into(),
             port: 0,
             neighbors: Vec::new(),
+            router: None,
         };
         context.membership.update_member(context.me().clone(), entry).expect("the entry is stored");
         let failure = context.ensure_writable("tables are changed").await.expect_err("the node has left");

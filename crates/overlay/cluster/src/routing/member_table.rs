@@ -9,6 +9,7 @@
 //! - Links and succession are functions of the table, so nodes with equal tables agree on both.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 
 use overlay_core::{Link, NodeId, Role, Team};
 use serde::{Deserialize, Serialize};
@@ -54,6 +55,10 @@ pub struct JoinedNode {
     pub port: u16,
     /// The node's neighbors beyond those on the [`rings`]: the member through which it has joined, if it cannot dial the Leader.
     pub neighbors: Vec<NodeId>,
+    /// The address from which other members see the node's connections come, if that is not `host`. Nodes behind one router
+    /// fail together, and cannot be dialled from outside.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub router: Option<IpAddr>,
 }
 
 impl JoinedNode {
@@ -162,8 +167,9 @@ impl JoinedNodes {
 
     /// Builds the topology from the configured topology and this table.
     ///
-    /// The table's members follow the configured ones in the succession, oldest first. They include the node with which
-    /// the cluster began, which then has no role of its own. No link is added between two configured nodes.
+    /// The table's members follow the configured ones in the succession: those behind a router last, and
+    /// otherwise the oldest first. They include the node with which the cluster began, which then has no role of its
+    /// own. No link is added between two configured nodes.
     pub fn extend_topology(&self, configured: &Topology, version: u64) -> Topology {
         let mut members = configured.members.clone();
         // Of the configured nodes, only the founding node, which has the Leader role, can be removed through this
@@ -172,7 +178,7 @@ impl JoinedNodes {
         let mut succession = configured.succession.clone();
         succession.retain(|id| self.member(id).is_none());
         let mut joined_members: Vec<(&NodeId, &JoinedNode)> = self.members().collect();
-        joined_members.sort_by_key(|(id, node)| (node.admitted_ms, *id));
+        joined_members.sort_by_key(|(id, node)| (node.router.is_some(), node.admitted_ms, *id));
         for (id, node) in &joined_members {
             let member = MemberRole { team: node.team.clone(), role: Role::Worker, holds_data: true };
             members.insert((*id).clone(), member);
@@ -212,7 +218,16 @@ mod tests {
     fn node(admitted_ms: u64, state: JoinState) -> JoinedNode {
         let team = "green".into();
         let host = "10.0.0.7".into();
-        JoinedNode { admitted_ms, version: 0, state, team, host, port: 60_051, neighbors: vec!["gone".into()] }
+        JoinedNode {
+            admitted_ms,
+            version: 0,
+            state,
+            team,
+            host,
+            port: 60_051,
+            neighbors: vec!["gone".into()],
+            router: None,
+        }
     }
 
     fn single_node_topology(id: &str) -> Topology {
@@ -277,6 +292,18 @@ mod tests {
         let topology = joined.extend_topology(&configured, 4);
         assert_eq!(join_ids(&topology.succession, " "), "e c b a");
         assert_eq!(topology.links.links().count(), 6);
+    }
+
+    #[test]
+    fn first_node_is_an_ordinary_member_and_those_behind_routers_come_last() {
+        let mut joined = JoinedNodes::default();
+        let router = Some(IpAddr::from([203, 0, 113, 1]));
+        for (admitted_ms, id, router) in [(0, "first", router), (1, "home", router), (2, "hub", None)] {
+            joined.update(id.into(), 9, JoinedNode { router, ..node(admitted_ms, JoinState::Member) });
+        }
+        let topology = joined.extend_topology(&single_node_topology("first"), 1);
+        assert_eq!(join_ids(&topology.succession, " "), "hub first home");
+        assert!(topology.members.values().all(|member| member.role == Role::Worker));
     }
 
     #[test]

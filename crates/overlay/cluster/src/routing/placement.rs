@@ -94,7 +94,7 @@ pub struct PlacementInput {
     pub members: BTreeMap<NodeId, Team>,
     /// The members that have been unreachable for so long that their replicas are placed elsewhere.
     pub lost_members: BTreeSet<NodeId>,
-    /// The host of each member. A member without an entry is assumed to have its own host.
+    /// The host of each member, or the router that it is behind. A member without an entry is assumed to have its own host.
     pub hosts: BTreeMap<NodeId, String>,
     pub partitions: Vec<PartitionToPlace>,
     /// The configured links, whether or not they are up.

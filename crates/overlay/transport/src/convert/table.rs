@@ -256,6 +256,7 @@ fn joined_to_wire((id, node): (&NodeId, &JoinedNode)) -> wire::JoinedNode {
         host: node.host.clone(),
         port: u32::from(node.port),
         neighbors: list_to_wire(&node.neighbors),
+        router: node.router.into_wire(),
     }
 }
 
@@ -273,6 +274,7 @@ fn joined_from_wire(node: wire::JoinedNode) -> Result<(NodeId, JoinedNode), Fail
         port: u16::try_from(node.port)
             .map_err(|_| malformed(format!("invalid port {} for a joined node", node.port)))?,
         neighbors: Wire::from_wire(node.neighbors)?,
+        router: Wire::from_wire(node.router)?,
     };
     Ok((NodeId::from(node.id.as_str()), joined))
 }

@@ -70,7 +70,7 @@ fn expected_entry(node: &NodeContext, published_entry: Option<&JoinedNode>) -> O
         Some(entry) => JoinedNode { host, port, state, ..entry.clone() },
         None => {
             let team = membership.own_role().team;
-            JoinedNode { admitted_ms: 0, version: 0, state, team, host, port, neighbors: Vec::new() }
+            JoinedNode { admitted_ms: 0, version: 0, state, team, host, port, neighbors: Vec::new(), router: None }
         }
     })
 }

@@ -231,8 +231,18 @@ impl MemberService for MemberManager {
         // A restart does not cancel a handover.
         let state =
             previous_entry.filter(|_| is_rejoining).map_or(JoinState::Member, |previous_entry| previous_entry.state);
-        let entry =
-            JoinedNode { admitted_ms, version: 0, state, team: team.clone(), host, port, neighbors: neighbors.clone() };
+        // The node looks for its router again once it runs.
+        let router = previous_entry.filter(|previous| previous.host == host).and_then(|previous| previous.router);
+        let entry = JoinedNode {
+            admitted_ms,
+            version: 0,
+            state,
+            team: team.clone(),
+            host,
+            port,
+            neighbors: neighbors.clone(),
+            router,
+        };
         membership.update_member(id.clone(), entry.clone())?;
         // A node that replaces a dead member stays, because that member may have had replicas.
         let mut admission = is_new.then(|| self.applicants.admit(&id, entry));

@@ -417,7 +417,7 @@ impl<'a> Handover<'a> {
             let team = founder.team.clone();
             let host = founder.host.clone();
             let port = founder.port;
-            JoinedNode { admitted_ms: 0, version: 0, state, team, host, port, neighbors: Vec::new() }
+            JoinedNode { admitted_ms: 0, version: 0, state, team, host, port, neighbors: Vec::new(), router: None }
         });
         membership.update_member(self.id.clone(), JoinedNode { state, ..entry })
     }

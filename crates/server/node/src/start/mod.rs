@@ -37,6 +37,7 @@ use crate::air::service::alerts::watch::AlertWatch;
 use crate::air::service::public_list::upgrade_pages;
 use crate::air::service::verdicts::compare_in_advance;
 use crate::members::identity::maintain_identity;
+use crate::members::router::watch_router;
 use crate::notify::notifier::Notifier;
 use crate::replicas::garbage::GarbageCollector;
 use crate::write::queues::Queues;
@@ -114,6 +115,7 @@ impl Node {
         tasks.spawn(services.departures.resume_handovers().map(|never| match never {}));
         tasks.spawn(services.applicants.expire().map(|never| match never {}));
         tasks.spawn(maintain_identity(Arc::clone(node), links.dialer.clone()).map(Err));
+        tasks.spawn(watch_router(Arc::clone(node), links.dialer.clone()).map(|never| match never {}));
         if let Some(faults) = links.faults {
             let config = Arc::clone(config);
             tasks.spawn(async move { match faults.poll_file(config).await {} });
