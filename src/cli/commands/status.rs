@@ -199,7 +199,8 @@ pub fn render(status: &NodeStatus, target: Option<&Target>) -> String {
     if let Some(MemberStatus { process_id, state, .. }) =
         configured_leader.filter(|member| member.process_id != *leader)
     {
-        text.push_str(&format!("{leader} is the acting Leader, because {process_id} is {state}\n"));
+        let cause = if state == "ready" { "slow to reach the others, or out of disk space" } else { state.as_str() };
+        text.push_str(&format!("{leader} is the acting Leader, because {process_id} is {cause}\n"));
     }
     if let Some(reason) = &status.no_majority {
         text.push_str(&format!("{}\n", describe_no_majority(reason)));

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use overlay_cluster::routing::announcements::DeltaBase;
 use overlay_cluster::routing::cost::LinkMeter;
+use overlay_cluster::routing::promptness::Stalls;
 use overlay_cluster::routing::{Announcement, Announcements, JoinedNodes, LinkCost};
 use overlay_cluster::tables::{EntryPatch, Proposal, TableCatalog};
 use overlay_core::NodeId;
@@ -57,6 +58,10 @@ struct Neighbor {
     /// The round-trip time, as a moving average over about the last four calls.
     round_trip: Option<Duration>,
     meter: LinkMeter,
+    /// Empty on a link within a host, where only a lack of CPU time delays calls.
+    stalls: Stalls,
+    /// Whether the neighbour cannot dial this node, and calls it on spares.
+    is_reversed: bool,
     first_success_at: Option<Moment>,
     /// The cost of a fault that has been injected.
     injected_cost: LinkCost,
@@ -336,6 +341,30 @@ impl NeighborTable {
         costs
     }
 
+    /// Iterates over the links to live members.
+    fn to_live_members<'a>(&'a self, all_announcements: &'a Announcements) -> impl Iterator<Item = &'a Neighbor> {
+        self.links.iter().filter(|(id, _)| all_announcements.get(id).is_some()).map(|(_, entry)| entry)
+    }
+
+    /// Returns the stalls of each link to a live member.
+    pub(crate) fn stalls<'a>(&'a self, all_announcements: &'a Announcements) -> Vec<&'a Stalls> {
+        self.to_live_members(all_announcements).map(|entry| &entry.stalls).collect()
+    }
+
+    pub(crate) fn last_stall_at(&self, neighbor: &NodeId) -> Option<Moment> {
+        self.links.get(neighbor)?.stalls.latest()
+    }
+
+    pub(crate) fn forget_stalls(&mut self) {
+        self.links.values_mut().for_each(|entry| entry.stalls = Stalls::default());
+    }
+
+    /// Returns whether most neighbours that call this node do so on its spares.
+    pub(crate) fn are_most_reversed(&self, all_announcements: &Announcements) -> bool {
+        let callers = || self.to_live_members(all_announcements).filter(|entry| entry.last_call_at.is_some());
+        2 * callers().filter(|entry| entry.is_reversed).count() > callers().count()
+    }
+
     fn round_trips(&self, now: Moment) -> Vec<(NodeId, Duration)> {
         let live = self.links.iter().filter(|(_, entry)| entry.is_live(now));
         live.filter_map(|(id, entry)| Some((id.clone(), entry.round_trip?))).collect()
@@ -486,6 +515,9 @@ impl Membership {
         if let Some(entry) = state.neighbors.links.get_mut(neighbor) {
             entry.slack =
                 if state.routes.is_dense() { DENSE_HEARTBEAT_INTERVAL - HEARTBEAT_INTERVAL } else { Duration::ZERO };
+            if outgoing.is_small && self.leaves_host(entry) {
+                entry.stalls.record_response(elapsed, entry.meter.fastest_round_trip(now), now);
+            }
         }
         if let Some(load) = response.load {
             state.loads.record_report(neighbor, load, now);
@@ -513,6 +545,9 @@ impl Membership {
         let went_down = {
             let state = &mut *self.lock();
             let is_lost = is_down || state.liveness.is_suspected(neighbor);
+            if let Some(entry) = state.neighbors.links.get_mut(neighbor).filter(|entry| self.leaves_host(entry)) {
+                entry.stalls.record_failure(is_down, now);
+            }
             state.neighbors.record_failure(neighbor, is_lost, now)
         };
         if went_down {
@@ -521,6 +556,18 @@ impl Membership {
         // Waiting for the next tick would delay a failover by up to a second.
         if went_down || (is_down && *neighbor == self.leader().id) {
             self.announce_self();
+        }
+    }
+
+    /// Returns whether a link that has worked crosses a network.
+    fn leaves_host(&self, link: &Neighbor) -> bool {
+        link.first_success_at.is_some() && !link.is_over_unix_socket && !self.config.is_on_loopback()
+    }
+
+    /// Records whether a neighbour calls this node on its spares.
+    pub fn set_reversed(&self, neighbor: &NodeId, is_reversed: bool) {
+        if let Some(entry) = self.lock().neighbors.links.get_mut(neighbor) {
+            entry.is_reversed = is_reversed;
         }
     }
 

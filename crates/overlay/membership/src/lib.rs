@@ -14,6 +14,7 @@
 //! - `flooding`: link state and the announcements queued for each neighbour.
 //! - `routes`: the links on which those are sent at once, later or never.
 //! - `liveness`: which members are alive.
+//! - `leadership`: which member leads.
 //! - `member_table`: the members that joined at run time.
 //! - `tables`: the replica of the table catalog.
 //! - `access_tokens`: the replica of the access tokens.
@@ -66,6 +67,7 @@ mod inventories;
 pub mod join_tokens;
 pub mod key_rotation;
 pub mod known_hosts;
+mod leadership;
 mod lease;
 mod liveness;
 mod loads;
@@ -84,7 +86,6 @@ mod tables;
 pub mod token_authority;
 pub mod unassigned_days;
 
-use std::collections::BTreeSet;
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
@@ -92,14 +93,14 @@ use access_tokens::TokenReplica;
 use flooding::NeighborTable;
 use inventories::InventoryStore;
 use overlay_cluster::consensus::{Consensus, Ranking, Standing};
-use overlay_cluster::routing::announcements::{Announcement, Announcements, NodeState, ReceiveOutcome};
+use overlay_cluster::routing::announcements::{Announcement, Announcements, ReceiveOutcome};
 use overlay_cluster::routing::inventory::KnownPartition;
 use overlay_cluster::routing::placement::Placement;
-use overlay_cluster::routing::{LiveLoads, MemberRole, Topology, succession};
+use overlay_cluster::routing::succession::Candidacy;
+use overlay_cluster::routing::{LiveLoads, MemberRole, Topology};
 use overlay_config::Config;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
-use overlay_core::moment::Moment;
 use overlay_core::{NodeId, NodeInstance};
 use overlay_runtime::change_signal::ChangeSignal;
 use overlay_runtime::environment::WallClock;
@@ -171,6 +172,9 @@ struct MembershipState {
     consensus: Consensus,
     /// The members in the order in which they should vote. Empty unless this node leads.
     voter_ranking: Ranking,
+    candidacy: Candidacy,
+    /// The first available node in the succession, to which every node keeps a route. It is usually the Leader.
+    root: NodeId,
     lease: Lease,
     loads: LiveLoads,
 }
@@ -259,6 +263,8 @@ impl Membership {
             sync: Synchronization::new(nonce, now, Arc::clone(&wall_clock)),
             consensus: Consensus::new(nonce, config.write_mode, config.membership.voters, ledger),
             voter_ranking: Ranking::default(),
+            candidacy: Candidacy::default(),
+            root: me.clone(),
             lease: Lease::new(now),
             loads: LiveLoads::default(),
         };
@@ -357,46 +363,6 @@ impl Membership {
     /// Subscribes to changes of Leader, including a restart of the same Leader.
     pub fn leader_changes(&self) -> watch::Receiver<NodeInstance> {
         self.leadership.subscribe()
-    }
-
-    /// Determines the current Leader and adopts its placement.
-    fn follow_succession(&self, state: &mut MembershipState, now: Moment) {
-        let is_starting = now < state.liveness.grace_end();
-        let topology = self.topology();
-        state.liveness.update_unlinked(&topology, &state.announcements, now);
-        // Links come up one at a time during startup.
-        let mut excluded_nodes = if is_starting { BTreeSet::new() } else { state.liveness.unlinked_members(now) };
-        // A leaving node accepts no more writes, and another node completes its removal.
-        excluded_nodes.extend(member_table::leaving_members(state.members.nodes()).cloned());
-        let is_eligible = state.own.node_state() != NodeState::Draining && !excluded_nodes.contains(&self.me);
-        let own_incarnation = is_eligible.then_some(state.own.incarnation());
-        let successor = succession::leader(
-            &topology,
-            &self.me,
-            own_incarnation,
-            &state.announcements,
-            &excluded_nodes,
-            is_starting,
-        );
-        // A stopping node continues to lead if there is no other candidate.
-        let (id, incarnation) = successor.unwrap_or_else(|| (self.me.clone(), state.own.incarnation()));
-        let leader_announcement = state.announcements.get(&id).filter(|_| id != self.me);
-        if let Some(placement) = leader_announcement.and_then(|announcement| announcement.placement.clone()) {
-            self.adopt_placement(state, placement);
-        }
-        if id == self.me && !self.is_leader() {
-            state.sync.begin_term();
-            state.consensus.resign();
-        }
-        let leader = NodeInstance { id, incarnation };
-        self.leadership.send_if_modified(|current| {
-            if current.id != leader.id {
-                tracing::warn!(leader = %leader.id, before = %current.id, "the Leader changed");
-            }
-            let is_new = *current != leader;
-            *current = leader;
-            is_new
-        });
     }
 
     /// Applies a neighbour's announcements, and forwards the new ones to the other neighbours.

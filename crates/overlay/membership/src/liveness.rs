@@ -200,9 +200,7 @@ impl Membership {
         if !self.is_leader() {
             state.voter_ranking = Ranking::default();
         } else if is_outdated || state.voter_ranking.is_empty() {
-            // A member whose probes arrive, but to which no links lead, cannot vote either.
-            let is_down = |id: &NodeId| *id != self.me && state.announcements.get(id).is_none();
-            state.voter_ranking = Ranking::new(&topology.succession, &self.failure_domains(state), is_down);
+            state.voter_ranking = self.rank_voters(state);
         }
     }
 }

@@ -71,6 +71,7 @@ impl LocalState {
             strategies: None,
             pinned_partitions: Arc::default(),
             placement: None,
+            candidacy: Default::default(),
             sync: SyncReport::default(),
         };
         LocalState { draft, source_partitions: Arc::new(source_partitions.unwrap_or_default()), links_changed_at: None }
@@ -203,6 +204,7 @@ impl Membership {
         let incarnation = state.own.incarnation();
         let is_own = |placement: &&Arc<Placement>| placement.leader == self.me && placement.incarnation == incarnation;
         let (links, link_costs) = self.links_to_announce(state, now);
+        let candidacy = self.update_candidacy(state, now);
         let problems = self.state_dir.disk().problems();
         let mut own_announcement = Announcement {
             socket_links: links.iter().filter(|id| state.neighbors.is_over_unix_socket(id)).cloned().collect(),
@@ -211,6 +213,7 @@ impl Membership {
             is_disk_full: self.state_dir.disk().is_full(),
             refuses_readings: problems.has(ProblemKind::Storage) || problems.has(ProblemKind::Write),
             pinned_partitions,
+            candidacy,
             shared_digest: state.shared_digest(),
             placement: state.placer.current().filter(|placement| self.is_leader() && is_own(placement)).cloned(),
             strategies: if self.is_leader() { state.own.draft.strategies.clone() } else { None },

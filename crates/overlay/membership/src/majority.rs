@@ -98,12 +98,16 @@ impl MembershipState {
 }
 
 impl Membership {
-    /// Updates the ledger from the announcements: a follower promises its Leader's ballot, and a Leader begins one.
+    /// Updates the ledger from the announcements: a follower promises its Leader's ballot, and a Leader begins one
+    /// once a quorum follows it.
     pub(crate) fn update_ledger(&self, state: &mut MembershipState, now: Moment) {
         state.learn_votes(None, now);
         let mut consensus = state.consensus.clone();
         if self.is_leader() {
-            consensus.lead(&state.view(|peer| peer.origin != self.me && state.sync.is_followed_by(peer)));
+            let mut followers = state.view(|peer| peer.origin == self.me || state.sync.is_followed_by(peer));
+            let is_quorum = consensus.is_quorum(&followers, |_| true);
+            followers.votes.remove(&self.me);
+            if is_quorum { consensus.lead(&followers) } else { consensus.stand_by(&followers) }
         } else {
             match state.announcements.get(&self.leader().id).filter(|leader| state.has_same_commits(leader)) {
                 Some(leader) => consensus.follow(&leader.sync.vote),

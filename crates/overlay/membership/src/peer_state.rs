@@ -28,30 +28,37 @@ impl Membership {
         (state.own.node_state(), waiting_for)
     }
 
-    /// Returns the state of this node's contact with the Leader.
+    /// Returns whether this node is the first available one in the succession.
+    pub fn is_root(&self) -> bool {
+        self.lock().root == self.me
+    }
+
+    /// Returns the state of this node's contact with the root. Nodes that all reach it also reach the Leader.
     pub fn leader_contact(&self) -> LeaderContact {
-        let leader = self.leader().id;
         let topology = self.topology();
-        // A node that leads only because its predecessors are unreachable may itself be the one that is cut off.
-        let is_acting_leader = leader == self.me && topology.succession.first() != Some(&self.me);
         let state = &mut *self.lock();
+        let root = &state.root;
+        // A node that is the root only because its predecessors are unreachable may itself be the one that is cut off.
+        let is_substitute = *root == self.me && topology.succession.first() != Some(&self.me);
+        state.routes.contact.take_if(|paths| paths.root != *root);
         let paths = state.routes.contact.get_or_insert_with(|| {
             let graph = state.announcements.graph();
-            let without_me = graph.reachable_over(&leader, &|_, next| *next != self.me);
+            let without_me = graph.reachable_over(root, &|_, next| *next != self.me);
             let configured = graph.reachable_over(&self.me, &|node, next| topology.are_neighbors(node, next));
             ContactPaths {
+                root: root.clone(),
                 next_hops: graph.neighbors(&self.me).filter(|next| without_me.contains(next)).cloned().collect(),
-                has_configured_path: configured.len() > 1 && configured.contains(&leader),
+                has_configured_path: configured.len() > 1 && configured.contains(root),
             }
         });
         let now = (self.clock)();
         LeaderContact {
             is_isolated: state.neighbors.live_links(&self.me, &state.announcements, now).is_empty(),
-            last_contact_at: match leader == self.me {
-                true => (!is_acting_leader).then_some(now),
+            last_contact_at: match *root == self.me {
+                true => (!is_substitute).then_some(now),
                 false => state.neighbors.last_response_from(&paths.next_hops, now),
             },
-            has_configured_path: paths.has_configured_path,
+            has_configured_path: paths.has_configured_path && !is_substitute,
         }
     }
 
@@ -59,7 +66,7 @@ impl Membership {
     ///
     /// This is the case if a node that precedes `peer` in the succession, possibly this one, is reachable without
     /// passing through `peer`. It also holds while the Leader is down and has no successor yet. The first node in the
-    /// succession is always accepted, because it leads and must reach the others.
+    /// succession is always accepted, because it has no predecessor to look for.
     pub fn can_route_to_leader(&self, peer: &NodeId) -> bool {
         let topology = self.topology();
         if topology.succession.first() == Some(peer) {

@@ -113,7 +113,7 @@ impl PlacementHandle<'_> {
     }
 
     /// Chooses the nodes for the copies of a new log: this one, and its successors. One of each further failure domain
-    /// comes first, and among them the near ones, because each write waits for every copy.
+    /// comes first, and among them the near ones, because each write waits for every copy. Slow nodes come last.
     ///
     /// There are two even if partitions have one replica, and three from five members on, where a majority survives two
     /// failures. In the write mode `available` every member has one, so that any split closes the log, and each side
@@ -129,10 +129,14 @@ impl PlacementHandle<'_> {
         let mut nodes = vec![membership.me.clone()];
         let mut in_same_domains = Vec::new();
         for node in others {
-            let is_new_domain = domains.insert(membership.failure_domain(&state, &node));
-            if is_new_domain { &mut nodes } else { &mut in_same_domains }.push(node);
+            if domains.insert(membership.failure_domain(&state, &node)) {
+                nodes.push(node);
+            } else {
+                in_same_domains.push(node);
+            }
         }
         nodes.extend(in_same_domains);
+        nodes[1..].sort_by_cached_key(|node| state.is_slow(node));
         drop(state);
         if let Replicas::Count(count) = membership.config.effective_replicas(&joined)
             && membership.write_mode() == WriteMode::Majority
@@ -143,11 +147,16 @@ impl PlacementHandle<'_> {
         nodes
     }
 
-    /// Returns whether a log should stay on `nodes`: all can take records, and a new log would not have more copies.
+    /// Returns whether a log should stay on `nodes`: all can take records, and a new log would have neither more copies nor
+    /// fewer slow ones.
     pub fn suits_log(&self, nodes: &[NodeId]) -> bool {
         let candidates = self.log_candidates();
+        let best = self.log_nodes();
+        let state = self.membership.lock();
+        let slow_count = |nodes: &[NodeId]| nodes.iter().filter(|node| state.is_slow(node)).count();
         nodes.iter().all(|node| *node == self.membership.me || candidates.contains(node))
-            && nodes.len() >= self.log_nodes().len()
+            && nodes.len() >= best.len()
+            && slow_count(nodes) <= slow_count(&best)
     }
 
     /// Returns the members that can take the records of a log, in the order of succession.

@@ -29,6 +29,10 @@ const NEAR_MS_MAX: u64 = 10;
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 /// The heartbeat interval in a dense cluster, where probes detect most failures first.
 pub(crate) const DENSE_HEARTBEAT_INTERVAL: Duration = Duration::from_secs(8);
+/// The Leader's heartbeat interval after a stall, and for how long it applies. Further calls soon tell a lossy link from a
+/// hiccup.
+const STALLED_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
+const STALLED_PERIOD: Duration = Duration::from_secs(3);
 /// The least time between two calls on a link while the graph keeps changing, for each member, and the limit of that. Each
 /// node processes a change in time proportional to the cluster size, so changes are batched.
 const CHURN_GAP_PER_MEMBER: Duration = Duration::from_micros(1_500);
@@ -58,9 +62,10 @@ struct RouteInputs {
     voters: BTreeSet<NodeId>,
 }
 
-/// The ways in which a node is connected to the Leader.
+/// The ways in which a node is connected to the root.
 pub(crate) struct ContactPaths {
-    /// The neighbours that reach the Leader without this node.
+    pub(crate) root: NodeId,
+    /// The neighbours that reach the root without this node.
     pub(crate) next_hops: Vec<NodeId>,
     pub(crate) has_configured_path: bool,
 }
@@ -208,6 +213,10 @@ impl Membership {
         if state.routes.is_dense && state.routes.is_changing(now) {
             pace.gap = CHURN_GAP_MAX.min(CHURN_GAP_PER_MEMBER * to_u32(state.announcements.members().len()));
             pace.may_overlap = false;
+        }
+        let has_stalled = state.neighbors.last_stall_at(neighbor).is_some_and(|at| now.since(at) < STALLED_PERIOD);
+        if has_stalled && state.routes.is_leader(&self.me) {
+            pace.heartbeat_interval = STALLED_HEARTBEAT_INTERVAL;
         }
         if let Some(last_success_at) = state.neighbors.last_success_at(neighbor)
             && !is_urgent

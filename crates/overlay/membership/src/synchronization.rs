@@ -22,7 +22,7 @@ use overlay_core::moment::Moment;
 use overlay_runtime::environment::WallClock;
 use tokio::time::Instant;
 
-use super::routes::Urgency;
+use super::routes::{HEARTBEAT_INTERVAL, Urgency};
 use super::{Membership, MembershipState, STARTUP_GRACE};
 
 /// The shortest gap between two ticks that counts as a pause; ticks are normally 1 s apart. It must be less than the
@@ -139,6 +139,8 @@ impl Membership {
             let state_digest = self.state_digest(&state);
             state.neighbors.notify_due(&self.me, &state.routes, state_digest, Urgency::NextTick, now);
             state.liveness.presence_version = None;
+            let lag = now.since(state.sync.last_tick.0).saturating_sub(HEARTBEAT_INTERVAL);
+            state.excuse_stalls(lag);
             if state.sync.tick(now) {
                 state.neighbors.notify_all();
                 state.consensus.resign();

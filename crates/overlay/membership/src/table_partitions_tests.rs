@@ -64,6 +64,7 @@ fn announce(node: &str, partition_ids: &str) -> Announcement {
         gossip_port: None,
         load: Load::default(),
         placement: None,
+        candidacy: Default::default(),
         sync: Default::default(),
     }
 }

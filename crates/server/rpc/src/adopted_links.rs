@@ -149,10 +149,10 @@ pub async fn run_adoption(adopted_links: Weak<AdoptedLinks>, membership: Arc<Mem
         match adoption.step(clock(), membership.leader_contact()) {
             AdoptionStep::Wait => {}
             AdoptionStep::Adopt(peer) => {
-                // A substitute Leader keeps searching for the first node in the succession while that node is
+                // A substitute root keeps searching for the first node in the succession while that node is
                 // unreachable. The first node searches only when it is isolated.
-                match membership.is_leader() {
-                    true => tracing::debug!(%peer, "this Leader may be cut off from other members; trying a new link"),
+                match membership.is_root() {
+                    true => tracing::debug!(%peer, "this node may be cut off from other members; trying a new link"),
                     false => tracing::warn!(%peer, "lost contact with the Leader; adopting a link"),
                 }
                 adopted_links.open(&peer, LinkKind::Adopted);
@@ -162,7 +162,7 @@ pub async fn run_adoption(adopted_links: Weak<AdoptedLinks>, membership: Arc<Mem
     }
 }
 
-/// Returns the members to which this node may adopt a link, starting with the first in the succession. Excludes this
+/// Returns the members to which this node may adopt a link, in the order of succession. Excludes this
 /// node and its configured neighbours. An isolated Leader tries any of them.
 fn adoption_candidates(membership: &Membership) -> Vec<NodeId> {
     let topology = membership.topology();
@@ -171,8 +171,5 @@ fn adoption_candidates(membership: &Membership) -> Vec<NodeId> {
         return Vec::new();
     }
     let is_candidate = |node: &&NodeId| *node != me && !topology.are_neighbors(me, node);
-    let mut candidates: Vec<NodeId> = topology.members.keys().filter(is_candidate).cloned().collect();
-    let first_in_succession = topology.succession.first();
-    candidates.sort_by_key(|node| Some(node) != first_in_succession);
-    candidates
+    topology.succession.iter().filter(is_candidate).cloned().collect()
 }

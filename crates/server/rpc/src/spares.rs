@@ -128,6 +128,7 @@ pub(crate) async fn provide(dialer: &Dialer, neighbor: &NodeId, is_uncalled: &No
             () = wait_until_useless(&dialer.membership, neighbor, &is_used) => {}
             _ = join_all((0..SPARES_MAX).map(|_| replace_when_taken(dialer, neighbor, &is_used))) => {}
         }
+        dialer.membership.set_reversed(neighbor, false);
         // This notification is older than the last check.
         let _ = is_uncalled.notified().now_or_never();
     }
@@ -150,6 +151,7 @@ async fn replace_when_taken(dialer: &Dialer, neighbor: &NodeId, is_used: &Atomic
             Ok(connection) => {
                 if !is_used.swap(true, Ordering::Relaxed) {
                     tracing::info!(%neighbor, "the neighbour cannot dial this node, and uses its connections instead");
+                    dialer.membership.set_reversed(neighbor, true);
                 }
                 // This fails only if the node has stopped serving.
                 let _ = dialer.reversed.send(connection).await;

@@ -181,6 +181,18 @@ impl Consensus {
         }
     }
 
+    /// Promises the highest ballot of `followers` that are too few for one of this node's, so that they can all agree.
+    ///
+    /// This is Raft's pre-vote (Ongaro, 2014, section 9.6). A node that began a ballot whenever it is cut off would force
+    /// the Leader to begin one at each return, and to wait out the leases.
+    pub fn stand_by(&mut self, followers: &View) {
+        let highest = followers.votes.values().map(|vote| vote.ledger.promised).max().unwrap_or_default();
+        if highest > self.ledger.promised {
+            self.resign();
+            self.ledger.promised = highest;
+        }
+    }
+
     /// Takes the Leader's next step if a quorum supports it. Returns the change that it has committed, if any.
     pub fn advance(&mut self, view: &View) -> Option<Change> {
         if !self.is_supported(view) {

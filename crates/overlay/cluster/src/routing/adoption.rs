@@ -1,6 +1,9 @@
 //! Link adoption: opens a temporary link when a node is cut off from the Leader, and closes it when it is no longer
 //! needed.
 //!
+//! "The Leader" here is the first available node in the [succession](super::succession), the *root*. Another node may
+//! lead, but the sides of a cluster need a fixed order to decide which of them looks for the other.
+//!
 //! A node *adopts* a link after [`LEADER_TIMEOUT`] without contact to the Leader, or after [`ISOLATION_TIMEOUT`]
 //! without any link. It tries the Leader first and then the other candidates in order, but leaves those that do not
 //! respond to probes until last. In a network split, each of those costs a connection timeout, and queries wait only a

@@ -36,6 +36,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::inventory::{UNLISTED, symmetric_difference};
+use super::succession::Candidacy;
 use super::{Graph, KnownPartition, LinkCost, Placement};
 use crate::consensus::Vote;
 
@@ -150,6 +151,7 @@ pub struct Announcement {
     pub placement: Option<Arc<Placement>>,
     /// The strategies in effect. Only the Leader publishes them. For display only.
     pub strategies: Option<Arc<LeaderStrategies>>,
+    pub candidacy: Candidacy,
     pub sync: SyncReport,
 }
 

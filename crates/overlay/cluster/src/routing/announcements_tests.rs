@@ -41,6 +41,7 @@ fn full_announcement(
         gossip_port: None,
         load: Load::default(),
         placement: None,
+        candidacy: Default::default(),
         sync: Default::default(),
     }
 }

@@ -85,6 +85,11 @@ impl LinkMeter {
         self.cost
     }
 
+    /// Returns the duration of the fastest recent call.
+    pub fn fastest_round_trip(&self, now: Moment) -> Duration {
+        Duration::from_millis(self.round_trips.get(now).unwrap_or(0).into())
+    }
+
     /// Records the time that a megabyte took while the link had a backlog. The cost changes with the next round trip.
     pub fn record_transfer(&mut self, per_mb: Duration, now: Moment) {
         self.transfers.record(per_mb, now);

@@ -4,7 +4,8 @@
 //! - [`topology`]: the members, their roles and the links that should exist.
 //! - [`member_table`]: the nodes that joined at run time.
 //! - [`rings`]: the links that those nodes get.
-//! - [`succession`]: the order in which nodes take over as Leader.
+//! - [`succession`]: the choice of the Leader.
+//! - [`promptness`]: whether a node is too slow to lead.
 //!
 //! Link-state routing:
 //! - [`announcements`]: the latest state that each node has published.
@@ -31,6 +32,7 @@ pub mod live_load;
 pub mod member_table;
 pub mod path;
 pub mod placement;
+pub mod promptness;
 pub mod rings;
 pub mod succession;
 pub mod topology;

@@ -1,8 +1,13 @@
-//! Leader failover by a fixed order of succession.
+//! Chooses the Leader among the nodes that are reachable and not shutting down.
 //!
-//! The configured Leader leads unless it is unreachable or shutting down. In that case the next node in the succession
-//! takes over: first the nodes listed in the configuration, then team leaders, then workers, then joined nodes in order
-//! of admission. Nodes whose disks are full come last, because the Leader stores uploads.
+//! Each rule decides among the nodes that the earlier ones leave:
+//!
+//! 1. It has disk space, because it stores uploads.
+//! 2. It is not [slow](super::promptness) to reach the others.
+//! 3. It is the configured Leader.
+//! 4. It can be dialled, so that commands and new nodes reach it.
+//! 5. It leads already. Of two such nodes, a majority has supported one in a later ballot.
+//! 6. It is first in the *succession*: the nodes listed in the configuration, team leaders, workers, and joined nodes.
 //!
 //! Each node determines the Leader locally from the announcements it has received. There are no elections or leases, so
 //! two nodes may lead for a few seconds, and each side of a split has its own Leader. This cannot produce a wrong
@@ -11,18 +16,31 @@
 //!
 //! Invariant: nodes agree on the Leader once they have been connected for longer than the failure timeout.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use overlay_core::NodeId;
 use overlay_core::moment::Moment;
+use overlay_core::{NodeId, Role};
 
 use super::{Announcements, NodeState, Topology};
+use crate::consensus::Ballot;
 
 /// The time for which a node may have no links before it is skipped in the succession. A process that exits loses all
 /// its links immediately, whereas a running node quickly reopens a broken link. A lower value lets a brief interruption
 /// change the Leader twice; a higher value makes clients wait longer.
 const UNLINKED_MAX: Duration = Duration::from_secs(1);
+
+/// The facts about a node, beyond its state and its disk, that decide whether it should lead.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Candidacy {
+    /// See [`super::promptness`].
+    pub is_slow: bool,
+    /// Whether the node is behind a router or a firewall.
+    pub is_undialable: bool,
+    /// While the node leads, the last ballot in which a quorum has supported it.
+    pub tenure: Option<Ballot>,
+}
 
 /// Tracks which nodes have lost their links, and since when. This detects a failure much sooner than a timeout.
 #[derive(Debug, Default)]
@@ -60,40 +78,56 @@ impl UnlinkedNodes {
     }
 }
 
-/// Returns the Leader according to node `own_id`, with its incarnation (0 if it has not announced itself yet).
+/// Returns the best of the [`available`] nodes, with its incarnation.
+pub fn leader<'a>(
+    topology: &Topology,
+    announcements: &Announcements,
+    available: impl Iterator<Item = (&'a NodeId, u64)>,
+) -> Option<(NodeId, u64)> {
+    let configured = topology.succession.first().filter(|first| topology.members[*first].role == Role::Leader);
+    let rank = |(node, _): &(&NodeId, u64)| {
+        let announcement = announcements.get(node);
+        let is_disk_full = announcement.is_some_and(|peer| peer.is_disk_full);
+        let Candidacy { is_slow, is_undialable, tenure } = announcement.map(|peer| peer.candidacy).unwrap_or_default();
+        (is_disk_full, is_slow, Some(*node) != configured, is_undialable, Reverse(tenure))
+    };
+    available.min_by_key(rank).map(|(node, incarnation)| (node.clone(), incarnation))
+}
+
+/// Iterates over the nodes that could lead according to node `own_id`, in the order of succession. Each has its
+/// incarnation, or 0 if it has not announced itself yet.
 ///
 /// - `own_incarnation` is this node's incarnation, or `None` if it is shutting down.
 /// - The `failed_nodes` are skipped even if their announcements are still valid.
 /// - While `is_starting` is true, nodes without an announcement count as available, because their announcements may not
 ///   have arrived yet.
-pub fn leader(
-    topology: &Topology,
-    own_id: &NodeId,
+pub fn available<'a>(
+    topology: &'a Topology,
+    own_id: &'a NodeId,
     own_incarnation: Option<u64>,
-    announcements: &Announcements,
-    failed_nodes: &BTreeSet<NodeId>,
+    announcements: &'a Announcements,
+    failed_nodes: &'a BTreeSet<NodeId>,
     is_starting: bool,
-) -> Option<(NodeId, u64)> {
-    let mut candidates = topology.succession.iter().filter_map(|node| {
-        let latest = announcements.get_including_expired(node);
+) -> impl Iterator<Item = (&'a NodeId, u64)> {
+    topology.succession.iter().filter_map(move |node| {
         let incarnation = match announcements.get(node) {
             _ if node == own_id => own_incarnation,
-            Some(_) if failed_nodes.contains(node) => None,
-            _ if latest.is_some_and(|latest| latest.state == NodeState::Draining) => None,
-            Some(announcement) => Some(announcement.incarnation),
-            None => is_starting.then(|| latest.map_or(0, |latest| latest.incarnation)),
+            Some(peer) if failed_nodes.contains(node) || peer.state == NodeState::Draining => None,
+            Some(peer) => Some(peer.incarnation),
+            None => match announcements.get_including_expired(node) {
+                Some(latest) if latest.state == NodeState::Draining => None,
+                latest => is_starting.then(|| latest.map_or(0, |latest| latest.incarnation)),
+            },
         };
-        incarnation.map(|incarnation| (node.clone(), incarnation))
-    });
-    let has_space = |(node, _): &(NodeId, u64)| announcements.get(node).is_none_or(|peer| !peer.is_disk_full);
-    candidates.clone().find(has_space).or_else(|| candidates.next())
+        incarnation.map(|incarnation| (node, incarnation))
+    })
 }
 
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
 
-    use overlay_core::{Link, Role};
+    use overlay_core::Link;
 
     use super::*;
     use crate::routing::announcements::ReceiveOutcome;
@@ -133,6 +167,7 @@ mod tests {
             gossip_port: None,
             load: Load::default(),
             placement: None,
+            candidacy: Candidacy::default(),
             sync: Default::default(),
         }
     }
@@ -147,8 +182,11 @@ mod tests {
             let state = if draining.contains(node) { NodeState::Draining } else { NodeState::Ready };
             announcements.receive(announcement_from(node, state), Moment::START);
         }
-        let selected_leader =
-            leader(&topology, &"A".into(), own_incarnation, &announcements, &BTreeSet::new(), is_starting);
+        let selected_leader = leader(
+            &topology,
+            &announcements,
+            available(&topology, &"A".into(), own_incarnation, &announcements, &BTreeSet::new(), is_starting),
+        );
         let actual = selected_leader.map(|(node, incarnation)| format!("{node} {incarnation}")).unwrap_or_default();
         assert_eq!(actual, expected, "announced {announced}, draining {draining}, starting {is_starting}");
     }
@@ -169,6 +207,36 @@ mod tests {
         // A node that has just started has no announcements yet.
         check("", "", true, Some(3), "C 0");
         check("B C", "C", true, Some(3), "B 7");
+    }
+
+    /// Returns the Leader among the live nodes of `candidacies`. Their succession is C, the configured Leader, B, D and A.
+    fn leader_among(candidacies: &[(&str, Candidacy)]) -> String {
+        let topology = topology();
+        let observer = NodeId::from("observer");
+        let mut announcements =
+            Announcements::new(observer.clone(), topology.members.keys().cloned().collect(), EXPIRE_AFTER);
+        for (node, candidacy) in candidacies {
+            let announcement = Announcement { candidacy: *candidacy, ..announcement_from(node, NodeState::Ready) };
+            announcements.receive(announcement, Moment::START);
+        }
+        let failed = BTreeSet::new();
+        let nodes = available(&topology, &observer, None, &announcements, &failed, false);
+        leader(&topology, &announcements, nodes).unwrap().0.to_string()
+    }
+
+    #[test]
+    fn healthy_leader_stays_unless_the_configured_one_is_healthy() {
+        let idle = Candidacy::default();
+        let leads = |round| Candidacy { tenure: Some(Ballot { round, process: 0 }), ..idle };
+        let slow = |candidacy| Candidacy { is_slow: true, ..candidacy };
+        let hidden = |candidacy| Candidacy { is_undialable: true, ..candidacy };
+        assert_eq!(leader_among(&[("B", idle), ("D", leads(2))]), "D");
+        assert_eq!(leader_among(&[("B", leads(1)), ("D", leads(2))]), "D");
+        assert_eq!(leader_among(&[("C", idle), ("D", leads(2))]), "C");
+        assert_eq!(leader_among(&[("C", hidden(idle)), ("D", leads(2))]), "C");
+        assert_eq!(leader_among(&[("C", slow(leads(2))), ("B", idle), ("D", idle)]), "B");
+        assert_eq!(leader_among(&[("B", hidden(leads(2))), ("D", idle)]), "D");
+        assert_eq!(leader_among(&[("B", slow(idle)), ("D", slow(leads(2)))]), "D");
     }
 
     /// Uses the links A-B, B-C, B-D and C-D, as observed by A.

@@ -10,6 +10,7 @@ use overlay_cluster::routing::announcements::{
 };
 use overlay_cluster::routing::inventory::{KnownPartition, TableId};
 use overlay_cluster::routing::placement::Placement;
+use overlay_cluster::routing::succession::Candidacy;
 use overlay_cluster::routing::{LinkCost, ScanOrder};
 use overlay_core::api::failure::Failure;
 use overlay_core::lengths::to_u32;
@@ -40,6 +41,7 @@ message! {
         from, incarnation, announcements, bases, entries, proposal, members, offers, cluster,
     }
 }
+message! { Candidacy as wire::Candidacy { is_slow, is_undialable, tenure } }
 message! { Offer as wire::Offer { origin, incarnation, sequence } }
 message! { AnnounceResponse as wire::AnnounceReply { resend, nonce, load, digest, state_digest } }
 message! { Load as wire::Load { active, queued, capacity, service_ms } checked by check_load }
@@ -157,6 +159,7 @@ fn announcement_to_wire(announcement: Announcement) -> wire::Announcement {
         load: Some(announcement.load.into_wire()),
         placement: announcement.placement.map(Arc::unwrap_or_clone).into_wire(),
         strategies: announcement.strategies.map(Arc::unwrap_or_clone).into_wire(),
+        candidacy: Some(announcement.candidacy).filter(|candidacy| *candidacy != Candidacy::default()).into_wire(),
         term: announcement.sync.term,
         leader_term: announcement.sync.leader_term,
         lists_digest: announcement.sync.lists_digest,
@@ -232,6 +235,7 @@ fn announcement_from_wire(announcement: wire::Announcement) -> Result<Announceme
         load,
         placement: announcement.placement.map(Placement::from_wire).transpose()?.map(Arc::new),
         strategies: announcement.strategies.map(LeaderStrategies::from_wire).transpose()?.map(Arc::new),
+        candidacy: announcement.candidacy.map(Candidacy::from_wire).transpose()?.unwrap_or_default(),
         sync: SyncReport {
             revision: announcement.revision,
             term: announcement.term,
