@@ -12,6 +12,7 @@ use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::{FailureKind, Reason};
 use overlay_transport::connector::SharedConnector;
 use overlay_transport::credential::Credential;
+use overlay_transport::member_address;
 use overlay_transport::node_connection::NodeConnection;
 use tokio::time::Instant;
 
@@ -145,7 +146,10 @@ impl Candidates {
 
     /// Corrects the failure of a search if it refers to a Leader that the search has tried in vain.
     fn explain(&self, failure: Failure) -> Failure {
-        let names_candidate = self.nodes.iter().any(|node| failure.leader_address.as_deref() == Some(&*node.address));
+        let names_candidate = self
+            .nodes
+            .iter()
+            .any(|node| failure.leader_address.as_deref() == Some(member_address::split(&node.address).1));
         if failure.reason != Some(Reason::NotTheLeader) || !names_candidate {
             return failure;
         }

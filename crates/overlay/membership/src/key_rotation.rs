@@ -74,7 +74,7 @@ impl KeyRotator {
     }
 
     async fn send_step(&self, node: &NodeContext, id: &NodeId, step: KeyStep, key_hex: &str) -> bool {
-        let Some(address) = node.membership.dial_address(id) else { return false };
+        let Some(address) = node.membership.member_address(id) else { return false };
         let connection = NodeConnection::new(self.connector.clone(), address, self.key.clone());
         match timeout(STEP_TIMEOUT, connection.members().change_key(step, key_hex)).await {
             Ok(Ok(())) => true,

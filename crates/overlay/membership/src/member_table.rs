@@ -10,6 +10,7 @@ use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::{NodeId, PartitionId};
 use overlay_runtime::state_dir::{JOINED_FILE, StateDir, StateError, dial_address};
+use overlay_transport::member_address;
 
 use super::{Membership, MembershipState};
 
@@ -105,6 +106,11 @@ impl Membership {
             true => published().or_else(|| dial_address(&self.config, id)),
             false => dial_address(&self.config, id),
         }
+    }
+
+    /// Returns the [address](member_address) under which this node's connectors reach a member.
+    pub fn member_address(&self, id: &NodeId) -> Option<String> {
+        Some(member_address::join(id, &self.dial_address(id)?))
     }
 
     /// Returns whether this node is handing its partitions over, or has been removed.

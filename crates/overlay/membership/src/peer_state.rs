@@ -77,8 +77,8 @@ impl Membership {
         topology.succession.iter().find(|node| *node == peer || reachable_without_peer.contains(node)) != Some(peer)
     }
 
-    /// Returns the member that is dialled at `address`, or has announced it. Members in separate private networks can
-    /// have the same address; the Leader is then preferred.
+    /// Returns the member that a client means by `HOST:PORT`: the one that is dialled there, or has announced it. Members
+    /// in separate private networks can have the same address; the Leader is then preferred.
     pub fn member_at(&self, address: &str) -> Option<NodeId> {
         let has_address = |id: &&NodeId| {
             self.dial_address(id).is_some_and(|own| own == address)

@@ -36,7 +36,7 @@ impl TokenAuthority for LeaderAuthority {
     async fn confirm(&self, token: &AccessToken) -> Result<(), Failure> {
         let node = &self.node;
         let Err(not_the_leader) = node.ensure_leader(OPERATION) else { return confirm_on_leader(node, token).await };
-        let Some(address) = node.membership.dial_address(&node.membership.leader().id) else {
+        let Some(address) = node.membership.member_address(&node.membership.leader().id) else {
             return Err(not_the_leader);
         };
         let leader = NodeConnection::for_forwarding(Arc::clone(&self.connector), address, self.key.clone());

@@ -53,6 +53,7 @@ pub mod grpc_status;
 pub mod interleaving;
 pub mod lines;
 pub mod listener;
+pub mod member_address;
 pub mod members;
 mod metered_socket;
 pub mod node_connection;

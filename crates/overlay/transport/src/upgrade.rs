@@ -37,8 +37,8 @@ const NODE_HEADER: &str = "overlay-node";
 pub enum Upgrade {
     /// The ends swap their roles: the node `from` has dialled, and serves the calls of the other.
     Reverse { from: NodeId },
-    /// The callee connects the stream to the main port of the member at `address`, through at most `relays` nodes
-    /// including itself.
+    /// The callee connects the stream to the main port of a member, through at most `relays` nodes including itself.
+    /// `address` is a [member's](crate::member_address), or only `HOST:PORT` from a client that knows no id.
     Relay { address: String, relays: u8 },
 }
 

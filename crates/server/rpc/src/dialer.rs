@@ -52,15 +52,15 @@ impl Dialer {
         Dialer { routes: Routes::new(&membership, direct, key), membership, reversed, hello, faults }
     }
 
-    /// Returns a connector that reaches the address of every member to which links lead.
+    /// Returns a connector that reaches every member to which links lead, by its [`Membership::member_address`].
     pub fn member_connector(&self) -> SharedConnector {
-        self.routes.or_relayed(Arc::clone(&self.routes.direct))
+        Arc::new(self.routes.clone())
     }
 
     /// Returns a lazy connection for calls to any member.
     pub fn member(&self, id: &NodeId) -> PeerLink {
         let (connector, address, key) = self.connection_parts(id);
-        PeerLink::new(self.routes.or_relayed(connector), address, key)
+        PeerLink::new(self.routes.or_relayed(connector, id), address, key)
     }
 
     /// Returns the lazy connection of a link. The peer's address is looked up when the connection is dialled.

@@ -74,6 +74,7 @@ async fn call_neighbor(
             Ok(response) if response.process_id == neighbor => response,
             Ok(response) => {
                 let rejection = format!("found node {} at the address of {neighbor}", response.process_id);
+                dialer.routes.findings.record_stranger(membership, &neighbor);
                 if !is_configured {
                     return rejection;
                 }
@@ -86,6 +87,11 @@ async fn call_neighbor(
             }
             Err(failure) => {
                 let is_rejected = matches!(failure.kind, FailureKind::FailedPrecondition | FailureKind::AlreadyExists);
+                let is_stranger = matches!(failure.reason, Some(Reason::OtherCluster | Reason::ClusterKey))
+                    || failure.node.as_ref().is_some_and(|node| *node != neighbor);
+                if is_stranger {
+                    dialer.routes.findings.record_stranger(membership, &neighbor);
+                }
                 match failure.reason {
                     Some(Reason::IdInUse) => {
                         // The member table tells the next start whether this node has been replaced.

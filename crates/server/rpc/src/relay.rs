@@ -24,6 +24,7 @@ use overlay_transport::cluster_key::{self, ClusterKey};
 use overlay_transport::connector::{Connection, Connector, SharedConnector};
 use overlay_transport::detour::{DirectFirst, SilentAddresses};
 use overlay_transport::grpc_status::to_status;
+use overlay_transport::member_address;
 use overlay_transport::principal::Principal;
 use overlay_transport::upgrade::{RELAYS_MAX, Upgrade, UpgradeRequest};
 use parking_lot::Mutex;
@@ -32,6 +33,7 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
+use crate::checked_dial::{CheckedDial, Findings};
 use crate::dialer::Dialer;
 use crate::spares::{Spare, SpareConnector, Spares};
 
@@ -45,13 +47,14 @@ pub const CLIENT_RELAYS_MAX: usize = 32;
 /// The interval at which the token of a relay is checked.
 const TOKEN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The ways in which this node reaches others. As a [`Connector`], it uses only spares and relays.
+/// The ways in which this node reaches others. As a [`Connector`], it takes [members' addresses](member_address).
 #[derive(Clone)]
 pub(crate) struct Routes {
     /// A channel may outlive its node, and must not keep the state directory locked.
     membership: Weak<Membership>,
     pub direct: SharedConnector,
     pub key: ClusterKey,
+    pub findings: Findings,
     spares: Arc<Spares>,
     silent_addresses: SilentAddresses,
 }
@@ -60,46 +63,65 @@ pub(crate) struct Routes {
 struct NextHop {
     neighbor: NodeId,
     address: String,
-    is_destination: bool,
+    /// The address of that member, unless it is the neighbour.
+    onward: Option<String>,
 }
 
 impl Routes {
     pub fn new(membership: &Arc<Membership>, direct: SharedConnector, key: ClusterKey) -> Routes {
         let membership = Arc::downgrade(membership);
         let spares = Arc::new(Spares::new(key.clone()));
-        Routes { membership, direct, key, spares, silent_addresses: SilentAddresses::default() }
+        Routes {
+            membership,
+            direct,
+            key,
+            findings: Findings::default(),
+            spares,
+            silent_addresses: SilentAddresses::default(),
+        }
     }
 
-    /// Returns a connector that falls back from `direct` to the spares of `neighbor`.
+    /// Returns a connector that dials through `direct`, and fails unless `member` answers.
+    pub fn checked(&self, direct: SharedConnector, member: &NodeId) -> SharedConnector {
+        let Routes { membership, key, findings, .. } = self.clone();
+        Arc::new(CheckedDial { membership, direct, key, findings, member: member.clone() })
+    }
+
+    /// Returns a connector that falls back from dialling `neighbor` through `direct` to its spares.
     pub fn or_spare(&self, direct: SharedConnector, neighbor: &NodeId) -> SharedConnector {
         let spares = SpareConnector { spares: Arc::clone(&self.spares), neighbor: neighbor.clone() };
-        Arc::new(DirectFirst::new(direct, Arc::new(spares), self.silent_addresses.clone()))
+        Arc::new(DirectFirst::new(self.checked(direct, neighbor), Arc::new(spares), self.silent_addresses.clone()))
     }
 
-    /// Returns a connector that falls back from `direct` to the links.
-    pub fn or_relayed(&self, direct: SharedConnector) -> SharedConnector {
-        Arc::new(DirectFirst::new(direct, Arc::new(self.clone()), self.silent_addresses.clone()))
+    /// Returns a connector that falls back from `first` to the links that lead to `member`.
+    pub fn or_relayed(&self, first: SharedConnector, member: &NodeId) -> SharedConnector {
+        let links = LinkConnector { routes: self.clone(), member: member.clone() };
+        Arc::new(DirectFirst::new(first, Arc::new(links), self.silent_addresses.clone()))
     }
 
-    fn next_hop(&self, address: &str) -> io::Result<NextHop> {
-        let no_route = || io::Error::other(format!("no links lead to a member at {address:.100}"));
+    /// Returns the member that a caller's address names.
+    fn destination(&self, address: &str) -> io::Result<NodeId> {
+        let (id, host_port) = member_address::split(address);
+        let member = id.or_else(|| self.membership.upgrade()?.member_at(host_port));
+        member.ok_or_else(|| io::Error::other(format!("no member is at {address:.100}")))
+    }
+
+    fn next_hop(&self, destination: &NodeId) -> io::Result<NextHop> {
+        let no_route = || io::Error::other(format!("no links lead to {:.100}", destination.as_str()));
         let membership = self.membership.upgrade().ok_or_else(no_route)?;
-        let destination = membership.member_at(address).ok_or_else(no_route)?;
         // A node on loopback would take the relayed connection for one of its own user, who may join without a token.
-        if membership.dial_address(&destination).is_none_or(|dialled| is_loopback(&dialled)) {
-            return Err(no_route());
-        }
-        let neighbor = membership.next_hop(&destination).ok_or_else(no_route)?;
+        let dialled =
+            membership.dial_address(destination).filter(|dialled| !is_loopback(dialled)).ok_or_else(no_route)?;
+        let neighbor = membership.next_hop(destination).ok_or_else(no_route)?;
         let address = membership.dial_address(&neighbor).ok_or_else(no_route)?;
-        Ok(NextHop { is_destination: neighbor == destination, neighbor, address })
+        let onward = (neighbor != *destination).then(|| member_address::join(destination, &dialled));
+        Ok(NextHop { neighbor, address, onward })
     }
 
-    /// Connects to the member at `address` by way of `hop`, through at most `relays` further nodes.
-    async fn connect_through(&self, hop: NextHop, address: String, relays: u8) -> io::Result<Connection> {
+    /// Connects to a member by way of `hop`, through at most `relays` further nodes.
+    async fn connect_through(&self, hop: NextHop, relays: u8) -> io::Result<Connection> {
         let connection = self.or_spare(Arc::clone(&self.direct), &hop.neighbor).connect(hop.address).await?;
-        if hop.is_destination {
-            return Ok(connection);
-        }
+        let Some(address) = hop.onward else { return Ok(connection) };
         Upgrade::Relay { address, relays }.request(connection, &self.key.clone().into()).await
     }
 }
@@ -114,13 +136,36 @@ fn is_loopback(address: &str) -> bool {
 
 impl Connector for Routes {
     fn connect(&self, address: String) -> BoxFuture<'static, io::Result<Connection>> {
-        let routes = self.clone();
-        Box::pin(async move {
-            let hop = routes.next_hop(&address)?;
-            if hop.is_destination {
-                return routes.spares.take(&hop.neighbor).await;
+        let direct = Arc::clone(&self.direct);
+        match member_address::split(&address) {
+            (Some(member), host_port) => {
+                self.or_relayed(self.checked(direct, &member), &member).connect(host_port.to_owned())
             }
-            routes.connect_through(hop, address, RELAYS_MAX).await
+            (None, _) => direct.connect(address),
+        }
+    }
+
+    fn is_encrypted(&self) -> bool {
+        self.direct.is_encrypted()
+    }
+}
+
+/// Connects to one member with spares and relays only, whatever the address.
+struct LinkConnector {
+    routes: Routes,
+    member: NodeId,
+}
+
+impl Connector for LinkConnector {
+    fn connect(&self, _: String) -> BoxFuture<'static, io::Result<Connection>> {
+        let routes = self.routes.clone();
+        let member = self.member.clone();
+        Box::pin(async move {
+            let hop = routes.next_hop(&member)?;
+            if hop.onward.is_none() {
+                return routes.spares.take(&member).await;
+            }
+            routes.connect_through(hop, RELAYS_MAX).await
         })
     }
 }
@@ -180,8 +225,8 @@ impl Upgrades {
             Failure::new(Reason::NoLink, format!("the node already relays {CLIENT_RELAYS_MAX} connections of clients"))
         })?;
         let connect = async {
-            let hop = self.routes.next_hop(address)?;
-            timeout(CONNECT_TIMEOUT, self.routes.connect_through(hop, address.to_owned(), relays - 1)).await?
+            let hop = self.routes.next_hop(&self.routes.destination(address)?)?;
+            timeout(CONNECT_TIMEOUT, self.routes.connect_through(hop, relays - 1)).await?
         };
         let mut outgoing = connect.await.map_err(|error: io::Error| {
             Failure::new(Reason::NoLink, format!("cannot relay the connection: {error}"))

@@ -170,7 +170,7 @@ impl Monitor {
 
     /// Returns a connection to another member, or `None` for this node and for an unknown id or address.
     pub fn connection(&self, id: &NodeId) -> Option<NodeConnection> {
-        let address = self.node().membership.dial_address(id).filter(|_| id != self.node().me())?;
+        let address = self.node().membership.member_address(id).filter(|_| id != self.node().me())?;
         let mut connections = self.connections.lock();
         if connections.get(id).is_none_or(|(known_address, _)| *known_address != address) {
             let topology = self.node().membership.topology();

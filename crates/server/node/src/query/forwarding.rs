@@ -52,7 +52,7 @@ impl QueryForwarder {
     fn leader_address(&self) -> Option<String> {
         let membership = &self.node.membership;
         let leader = (!membership.is_leader()).then(|| membership.leader().id)?;
-        membership.dial_address(&leader)
+        membership.member_address(&leader)
     }
 
     /// Opens a connection for one call, so that a slow or waiting client does not block others.

@@ -440,7 +440,7 @@ pub(crate) fn leader_client(node: &NodeContext, connector: &SharedConnector, cre
     let leader = membership.leader().id;
     let topology = membership.topology();
     let candidates = [&leader].into_iter().chain(topology.succession.iter().filter(|id| **id != leader));
-    let mut addresses: Vec<String> = candidates.filter_map(|id| membership.dial_address(id)).collect();
+    let mut addresses: Vec<String> = candidates.filter_map(|id| membership.member_address(id)).collect();
     if addresses.is_empty() {
         addresses.push(node.address.clone());
     }
