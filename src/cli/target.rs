@@ -260,12 +260,12 @@ pub fn apply_env_overrides(config: &mut Config) -> Result<Vec<String>, CliError>
     config.apply_variables(|name| std::env::var_os(name)).map_err(|error| CliError::from_error(Exit::USAGE, &error))
 }
 
-/// Returns a client for the current Leader, found among the `--leader` addresses or else the configured nodes. Its
+/// Returns a client for the current Leader, found through the `--leader` addresses or else among the configured nodes. Its
 /// connections run on `runtime`.
 pub fn leader_client(global_args: &GlobalArgs, runtime: &Runtime) -> Result<Client, CliError> {
     let _runtime_guard = runtime.enter();
     if !global_args.leader.is_empty() {
-        return client_at(global_args, &global_args.leader);
+        return Ok(client_at(global_args, &global_args.leader)?.accepting_referral());
     }
     Target::read(global_args)?.current_client(runtime)
 }

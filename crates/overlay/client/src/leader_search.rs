@@ -3,15 +3,18 @@
 //! The client skips a node that is unreachable, is not the Leader or is shutting down. It pauses after each
 //! unsuccessful round, because the other nodes need a few seconds to detect a failed Leader. If no node is reachable at
 //! all, it fails immediately.
+//!
+//! A client that knows only some members can accept one *referral*: the Leader that a node names becomes a candidate too.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::{FailureKind, Reason};
 use overlay_transport::connector::SharedConnector;
 use overlay_transport::credential::Credential;
+use overlay_transport::detour::DirectFirst;
 use overlay_transport::member_address;
 use overlay_transport::node_connection::NodeConnection;
 use tokio::time::Instant;
@@ -26,6 +29,10 @@ const ROUND_PAUSE: Duration = Duration::from_millis(250);
 /// The nodes that may be the Leader. Never empty.
 pub(super) struct Candidates {
     nodes: Vec<Candidate>,
+    /// The Leader to which one of `nodes` has referred. It is the last candidate.
+    referred: OnceLock<Candidate>,
+    /// The means to connect to such a Leader, or `None` if referrals are not accepted.
+    referral_access: Option<(SharedConnector, Credential)>,
     current: AtomicUsize,
 }
 
@@ -34,6 +41,14 @@ struct Candidate {
     connection: NodeConnection,
     /// Detects when the node is silent.
     monitor: Arc<ActivityMonitor>,
+}
+
+impl Candidate {
+    fn new(connector: SharedConnector, address: String, credential: &Credential) -> Candidate {
+        let monitor = Arc::new(ActivityMonitor::new(connector));
+        let connection = NodeConnection::new(Arc::clone(&monitor) as _, address.clone(), credential.clone());
+        Candidate { address, connection, monitor }
+    }
 }
 
 /// The state of one request's search for the Leader.
@@ -76,13 +91,48 @@ pub(super) fn should_try_other_node(failure: &Failure) -> bool {
 
 impl Candidates {
     /// Creates the candidates. Each connects on first use.
-    pub(super) fn new(connector: &SharedConnector, addresses: Vec<String>, credential: &Credential) -> Candidates {
-        let new_candidate = |address: String| {
-            let monitor = Arc::new(ActivityMonitor::new(Arc::clone(connector)));
-            let connection = NodeConnection::new(Arc::clone(&monitor) as _, address.clone(), credential.clone());
-            Candidate { address, connection, monitor }
-        };
-        Candidates { nodes: addresses.into_iter().map(new_candidate).collect(), current: AtomicUsize::new(0) }
+    pub(super) fn new(
+        connector: &SharedConnector,
+        addresses: Vec<String>,
+        credential: &Credential,
+        accepts_referral: bool,
+    ) -> Candidates {
+        Candidates {
+            nodes: addresses
+                .into_iter()
+                .map(|address| Candidate::new(Arc::clone(connector), address, credential))
+                .collect(),
+            referred: OnceLock::new(),
+            referral_access: accepts_referral.then(|| (Arc::clone(connector), credential.clone())),
+            current: AtomicUsize::new(0),
+        }
+    }
+
+    fn iter(&self) -> impl Iterator<Item = &Candidate> {
+        self.nodes.iter().chain(self.referred.get())
+    }
+
+    fn len(&self) -> usize {
+        self.nodes.len() + usize::from(self.referred.get().is_some())
+    }
+
+    fn get(&self, index: usize) -> &Candidate {
+        self.iter().nth(index).expect("no candidate is ever removed")
+    }
+
+    /// Adds the Leader that the candidate at `index` has named, unless it is known. That candidate relays the connections if
+    /// this host cannot dial it.
+    fn accept_referral(&self, index: usize, failure: &Failure) {
+        if let Some((connector, credential)) = &self.referral_access
+            && let Some(address) = &failure.leader_address
+            && self.iter().all(|node| node.address != *address)
+        {
+            self.referred.get_or_init(|| {
+                let relay = self.get(index).address.clone();
+                let connector = DirectFirst::through(Arc::clone(connector), relay, credential.clone());
+                Candidate::new(Arc::new(connector), address.clone(), credential)
+            });
+        }
     }
 
     /// Returns the index of the current candidate.
@@ -91,25 +141,25 @@ impl Candidates {
     }
 
     pub(super) fn connection(&self, index: usize) -> &NodeConnection {
-        &self.nodes[index].connection
+        &self.get(index).connection
     }
 
     pub(super) fn monitor(&self, index: usize) -> &ActivityMonitor {
-        &self.nodes[index].monitor
+        &self.get(index).monitor
     }
 
     /// Advances past the candidate at `index`, unless a concurrent request has already done so.
     pub(super) fn advance_from(&self, index: usize) {
-        let next = (index + 1) % self.nodes.len();
+        let next = (index + 1) % self.len();
         let _ = self.current.compare_exchange(index, next, Ordering::Relaxed, Ordering::Relaxed);
     }
 
     pub(super) fn current_address(&self) -> &str {
-        &self.nodes[self.current_index()].address
+        &self.get(self.current_index()).address
     }
 
     pub(super) fn addresses(&self) -> Vec<String> {
-        self.nodes.iter().map(|candidate| candidate.address.clone()).collect()
+        self.iter().map(|candidate| candidate.address.clone()).collect()
     }
 
     /// Handles a failure of the candidate at `index` by advancing to the next one.
@@ -122,7 +172,8 @@ impl Candidates {
         failure: Failure,
         search: &mut LeaderSearch,
     ) -> Result<(), Failure> {
-        if self.nodes.len() == 1 || !should_try_other_node(&failure) {
+        self.accept_referral(index, &failure);
+        if self.len() == 1 || !should_try_other_node(&failure) {
             return Err(failure);
         }
         search.any_responded |= failure.reason.is_some();
@@ -133,7 +184,7 @@ impl Candidates {
         }
         search.attempts += 1;
         self.advance_from(index);
-        if search.attempts.is_multiple_of(self.nodes.len()) {
+        if search.attempts.is_multiple_of(self.len()) {
             let is_over = !search.any_responded || search.started.elapsed() >= search.timeout;
             if let Some(first_failure) = search.first_failure.take_if(|first| is_over || lacks_majority(first)) {
                 return Err(self.explain(first_failure));
@@ -163,7 +214,7 @@ impl Candidates {
         call: impl Fn(&'a NodeConnection) -> F,
     ) -> Result<T, Failure> {
         let mut first_failure = None;
-        for _ in &self.nodes {
+        for _ in 0..self.len() {
             let index = self.current_index();
             match call(self.connection(index)).await {
                 // A node that times out may be stalled, and any other node can serve the call.

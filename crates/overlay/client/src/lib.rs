@@ -75,6 +75,8 @@ pub struct Client {
     credential: Credential,
     /// Whether a partly read result continues on a new Leader after a failover.
     resume_enabled: bool,
+    /// Whether the client also tries a Leader that is not among its addresses.
+    accepts_referral: bool,
 }
 
 impl Client {
@@ -95,7 +97,7 @@ impl Client {
         // one client.
         let suffix = getrandom::u64().unwrap_or_else(|_| u64::from(std::process::id()));
         let credential = Credential::default();
-        let candidates = Arc::new(Candidates::new(&connector, addresses, &credential));
+        let candidates = Arc::new(Candidates::new(&connector, addresses, &credential, false));
         Client {
             candidates,
             connector,
@@ -103,12 +105,14 @@ impl Client {
             retry_budget: Arc::default(),
             credential,
             resume_enabled: true,
+            accepts_referral: false,
         }
     }
 
     /// Returns a clone with its own connection, for more concurrent requests than one connection allows.
     pub fn with_new_connection(&self) -> Client {
-        let candidates = Candidates::new(&self.connector, self.candidates.addresses(), &self.credential);
+        let candidates =
+            Candidates::new(&self.connector, self.candidates.addresses(), &self.credential, self.accepts_referral);
         Client { candidates: Arc::new(candidates), ..self.clone() }
     }
 
@@ -140,6 +144,11 @@ impl Client {
     /// Sets the client's name, so that it keeps its identity across processes.
     pub fn named(self, id: &str) -> Client {
         Client { id: id.into(), ..self }
+    }
+
+    /// Lets the client go to the Leader that one of its nodes names, for callers that do not know every member.
+    pub fn accepting_referral(self) -> Client {
+        Client { accepts_referral: true, ..self }.with_new_connection()
     }
 
     /// Disables resuming: a result fails if the Leader is lost after rows were delivered.

@@ -6,7 +6,7 @@
 //! | Area | Modules |
 //! |---|---|
 //! | Protocol | [`wire`] (generated), `convert`, `grpc_status`, `codec`, `chunk_batch`, [`chunk_message`] |
-//! | Services and clients | [`services`], [`node_connection`], [`tables`], [`objects`], [`devices`], [`members`] |
+//! | Services and clients | [`services`], [`node_connection`], [`tables`], [`objects`], [`devices`], [`members`], [`member_address`] |
 //! | Connections | [`connector`], [`listener`], [`tls`], [`public_tls`], [`channel`], [`unix_sockets`], [`datagrams`], `coalescing`, [`interleaving`], [`compression`] |
 //! | Nodes that cannot be dialled | [`detour`], [`upgrade`] |
 //! | Access control | [`access_policy`], [`access_control`], [`principal`], [`public_hosts`], `cross_site` |
