@@ -145,8 +145,8 @@ slow_checks() {
     ## Checks that each seed of the query simulation gives the same history twice.
     slow reproducibility 45 seeded OVERLAY_SEEDS 2 long_tests 1 same_seed_gives_same_history
     # Some scenarios choose among four sizes of cluster by the seed.
-    ## Checks writes against a model during crashes, disk loss, restores, joins, leaves, splits, wrong clocks and damaged files.
-    slow write-simulation 420 seeded OVERLAY_SEEDS 4 long_tests 6 no_fault_
+    ## Checks writes against a model during crashes, disk loss, restores, joins, leaves, splits, routers, wrong clocks and damaged files.
+    slow write-simulation 420 seeded OVERLAY_SEEDS 4 long_tests 7 no_fault_
     ## Explores every order of events with three Leaders or a delayed vote, with stateright.
     slow consensus-model 300 cargo_tests 1 --release -p overlay-cluster three_leaders -- --include-ignored --nocapture
     ## Explores the interleavings of processes in the host cache, with loom.

@@ -35,9 +35,14 @@ async fn opens_the_state_of_every_release() {
         let log = fs::read_to_string(sandbox.path("logs/A.log")).unwrap();
         assert!(!log.contains("damaged") && !log.contains("intact"), "{log}");
 
+        let cluster_id = || run_json(&sandbox, &["status", "--format", "json"])["cluster_id"].clone();
+        let first_id = cluster_id();
+        assert_eq!(first_id.as_str().unwrap().len(), 16);
+
         // The directory now has files of both builds.
         sandbox.run_expecting(&["down"], 0, &[]);
         let _restarted = sandbox.up(&[]);
+        assert_eq!(cluster_id(), first_id);
         assert_eq!(rows(&sandbox, VISITS), ["1,install", "2,inspect", "3,repair"]);
     }
 }

@@ -70,6 +70,15 @@ impl Host {
         self.run_expecting(&["sql", SUM_SQL], 0, &[])
     }
 
+    /// Checks that no command starts a node in the directory of a removed one, and then permits that again.
+    #[track_caller]
+    fn forget_removal(&self, address: &str) {
+        for arguments in [&["node", "--join", address][..], &["node"], &["up", "--detach"]] {
+            self.run_expecting(arguments, 2, &["was removed from its cluster", "left"]);
+        }
+        fs::remove_dir_all(self.0.path().join(".overlay/left")).unwrap();
+    }
+
     /// Copies the directory, as cloning a machine does.
     fn clone_dir(&self) -> Host {
         let clone = Host::new();
@@ -192,6 +201,32 @@ fn nodes_that_join_the_same_name_form_one_cluster_and_resume_it() {
 }
 
 #[test]
+#[ignore = "long"]
+fn a_new_disk_takes_over_the_first_nodes_id_and_the_old_disk_joins_with_its_replicas() {
+    let hosts = [(); 3].map(|()| Host::new());
+    let (first, address) = hosts[0].start_member(&[]);
+    let (_second, second_address) = hosts[1].start_member(&["--join", &address]);
+    let (_third, third_address) = hosts[2].start_member(&["--join", &address]);
+    let sum = hosts[0].add_days(3, 1);
+    hosts[0].wait_until_replicated(3);
+    kill(first);
+    hosts[1].wait_until_replicated(2);
+
+    let new_disk = Host::new();
+    let (_replacement, new_address) = new_disk.start_member(&["--join", &second_address, "--id", "N1"]);
+    new_disk.wait_until_replicated(3);
+    // N2 remains the Leader, and a command that names another member finds it.
+    let token = new_disk.run_expecting(&["--leader", &new_address, "join-token"], 0, &[]);
+    assert!(token.starts_with(&second_address), "{token}");
+
+    hosts[0].run_expecting(&["node"], 1, &["ID_IN_USE", "keep this directory"]);
+    let (old_disk, _) = hosts[0].start_member(&["--join", &third_address]);
+    assert!(old_disk.stderr_text().contains("another node has replaced N1"), "{}", old_disk.stderr_text());
+    hosts[0].wait_until_replicated(4);
+    assert_eq!(hosts[0].run_expecting(&["sql", SUM_SQL], 0, &[]), sum);
+}
+
+#[test]
 fn a_cloned_state_directory_is_rejected() {
     let first = Host::new();
     let second = Host::new();
@@ -270,13 +305,12 @@ fn removing_a_member_never_destroys_a_last_replica() {
     first.run_expecting(&["leave", "N2", "--force"], 0, &["abandoned"]);
     first.wait_until_listed(&[("N1", &address)]);
 
-    // The removed node learns of its removal and joins as a new node, with the replicas that it kept.
+    // The node learns of its removal. Once it may, it joins as a new node, with the replicas that it kept.
+    let refusal = second.run(&["node", "--join", &address]);
+    refusal.assert_exit(2, &["N2 was removed from its cluster"]);
+    assert!(with_slashes(&refusal.stderr).contains("are kept in .overlay/removed/N2"), "{refusal}");
+    second.forget_removal(&address);
     let (second_node, _) = second.start_member(&["--join", &address]);
-    assert!(
-        with_slashes(&second_node.stderr_text()).contains("are kept in .overlay/removed/N2"),
-        "{}",
-        second_node.stderr_text()
-    );
     first.run_expecting(&["status", "--wait", "60"], 0, &[]);
     check_versions();
 
@@ -376,6 +410,7 @@ fn joining_requires_token_or_cluster_key() {
     assert_eq!(fs::read_to_string(key_path(&third)).unwrap(), old_key);
     let rejected_arguments = ["--leader", &address, "join-token"];
     third.run_expecting(&rejected_arguments, 2, &["the call has the key of another cluster"]);
+    third.forget_removal(&address);
     third.run_expecting(&["node", "--join", &address], 2, &["the join token is missing"]);
     // The other nodes keep running, and rejoin with the new key after a restart.
     second_node.terminate().assert_exit(0, &[]);

@@ -15,6 +15,7 @@
 //! - `replicas`: replication and repair.
 //! - `simulation`: writes under random faults, checked against a model. `simulated_table` provides its rows.
 //! - `departures`: splits at chosen moments of a node's removal, in the same simulation.
+//! - `life_cycle`: machines that are replaced, removed or behind routers, on a `joined_cluster`.
 //! - `pairs`: everything that two nodes store, under splits and kills, against a model of its own.
 //! - `majority_faults`: the same model on three nodes, under splits, power cuts, wrong clocks and disk faults.
 
@@ -27,8 +28,10 @@ pub mod disks;
 pub mod failover_time;
 pub mod fencing;
 pub mod imported_tables;
+pub mod joined_cluster;
 pub mod large_partitions;
 pub mod late_rows;
+pub mod life_cycle;
 pub mod live;
 pub mod live_cluster;
 pub mod live_faults;

@@ -197,10 +197,8 @@ impl Candidates {
 
     /// Corrects the failure of a search if it refers to a Leader that the search has tried in vain.
     fn explain(&self, failure: Failure) -> Failure {
-        let names_candidate = self
-            .nodes
-            .iter()
-            .any(|node| failure.leader_address.as_deref() == Some(member_address::split(&node.address).1));
+        let names_candidate =
+            self.iter().any(|node| failure.leader_address.as_deref() == Some(member_address::split(&node.address).1));
         if failure.reason != Some(Reason::NotTheLeader) || !names_candidate {
             return failure;
         }

@@ -307,6 +307,22 @@ mod tests {
     }
 
     #[test]
+    fn members_of_an_earlier_format_derive_one_id_whatever_they_have_missed() {
+        let id_of = |entries: &[(&str, u64, JoinState)]| {
+            let mut table = JoinedNodes::default();
+            entries
+                .iter()
+                .for_each(|(id, admitted_ms, state)| table.update((*id).into(), 9, node(*admitted_ms, *state)));
+            table.first_admission_id()
+        };
+        let first = ("N1", 0, JoinState::Member);
+        let early = id_of(&[("N2", 5, JoinState::Member)]);
+        assert!(early.is_some() && id_of(&[first]).is_none());
+        assert_eq!(id_of(&[first, ("N2", 5, JoinState::Left), ("N3", 7, JoinState::Member)]), early);
+        assert_ne!(id_of(&[first, ("N2", 6, JoinState::Member)]), early);
+    }
+
+    #[test]
     fn reads_the_table_of_version_0_1_0() {
         let json = r#"{"N2":{"number":7,"state":"member","team":"all","host":"h","port":9,"neighbors":["N1"]}}"#;
         let joined: JoinedNodes = serde_json::from_str(json).unwrap();
