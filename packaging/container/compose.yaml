@@ -25,6 +25,7 @@ services:
     volumes: [/data]
     deploy:
       replicas: 6
+    # A node that was removed with `overlay cluster leave` refuses to start again.
     restart: unless-stopped
     # Allow running queries to finish on shutdown.
     stop_grace_period: 30s
