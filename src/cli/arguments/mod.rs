@@ -37,7 +37,7 @@ pub struct GlobalArgs {
     /// Configuration file [default: overlay.json or configs/one_host.json, here or in a parent directory]
     #[arg(long, global = true, env = "OVERLAY_CONFIG", default_value = BUNDLED_CONFIG_PATH, hide_default_value = true, value_name = "FILE")]
     pub config: PathBuf,
-    /// Addresses to try for the Leader, instead of those in the configuration
+    /// Members through which to find the Leader, instead of those in the configuration
     ///
     /// For a cluster with TLS, write tls://HOST:PORT, put an access token in OVERLAY_TOKEN, and the path of the
     /// cluster's ca.crt in OVERLAY_CA.

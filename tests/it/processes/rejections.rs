@@ -120,5 +120,8 @@ fn unreachable_cluster_exits_with_4() {
         serde_json::from_str(&running_cluster.run_expecting(&["status", "--format", "json"], 0, &[])).unwrap();
     let members = status["members"].as_array().unwrap();
     let address = members.iter().find(|member| member["process_id"] == "C").unwrap()["address"].as_str().unwrap();
-    running_cluster.run_expecting(&["--leader", address, "query"], 1, &["C is not the Leader", "send queries to A at"]);
+    // C refers the command to the Leader.
+    let count = ["sql", "SELECT count(*) FROM observations"];
+    let referred = running_cluster.run_expecting(&[&["--leader", address], &count[..]].concat(), 0, &[]);
+    assert_eq!(referred, running_cluster.run_expecting(&count, 0, &[]));
 }
