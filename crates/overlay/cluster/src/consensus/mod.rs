@@ -138,7 +138,9 @@ impl Consensus {
 
     /// Gives the cluster its id if this node leads, and all members have promised its ballot without having one.
     ///
-    /// No other Leader can do so too. It would need this node's promise, which ends this ballot or shows this id.
+    /// No other Leader can do so too. It would need this node's promise, which ends this ballot or shows this id. The
+    /// exception is a node that loses its disk and returns while its id is still on the way; the members then refuse each
+    /// other, as any two clusters do.
     pub fn identify_cluster(&mut self, view: &View) {
         let lacks_id = |vote: &Vote| vote.ledger.promised == self.ledger.promised && vote.ledger.cluster.is_none();
         if self.leadership.is_some() && self.ledger.cluster.is_none() && self.is_unanimous(view, lacks_id) {

@@ -187,9 +187,8 @@ impl Model for Cluster {
                 cluster.leaving.len() * cluster.rankings.len() == 1
                     || state.nodes[2].ledger.position.voters.iter().ne(initial)
             }),
-            Property::sometimes("every node recovers", |cluster: &Cluster, state: &State| {
-                cluster.changes == 0
-                    || state.budget.lost_disks == 0 && state.nodes.iter().all(|node| node.ledger.can_vote())
+            Property::sometimes("every node recovers", |_, state: &State| {
+                state.budget.lost_disks == 0 && state.nodes.iter().all(|node| node.ledger.can_vote())
             }),
         ]
     }
@@ -232,7 +231,7 @@ fn check_scenarios(budget: Budget) {
         Cluster { leaving: &[&[], &[0], &[1, 2]], ..three_voters(budget) },
         Cluster { voters: 1, leaving: &[&[], &[0]], ..three_voters(budget) },
         three_voters(Budget { lost_disks: 1, ..budget }),
-        Cluster { changes: 0, identifies: true, ..three_voters(Budget { lost_disks: 1, ..budget }) },
+        Cluster { changes: 0, identifies: true, ..three_voters(budget) },
         replaced_voters(1, budget),
         replaced_voters(2, budget),
         replaced_voters(2, Budget { lost_disks: 1, ..budget }),

@@ -29,7 +29,7 @@ pub async fn watch_router(node: Arc<NodeContext>, dialer: Dialer) -> Infallible 
         let _ = changes.changed().await;
         let Some(entry) = membership.own_entry() else { continue };
         let Some(own) = entry.host.parse::<IpAddr>().ok().filter(|own| !own.is_loopback()) else {
-            return std::future::pending().await;
+            match std::future::pending::<Infallible>().await {}
         };
         if !membership.with_announcements(|all| all.iter_reachable().nth(1).is_some()) {
             continue;
