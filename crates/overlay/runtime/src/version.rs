@@ -10,7 +10,7 @@ use overlay_storage::LAYOUT_VERSION;
 /// Add a row for a wire change that nodes of the last release cannot handle. Also add one if a function changes its
 /// meaning, because plans refer to functions by name. A row needs a new release number in `Cargo.toml`,
 /// and a note in the changelog that upgrading needs a full stop.
-const PROTOCOLS: &[(u32, &str)] = &[(20, "0.2.0"), (21, "0.3.0"), (22, "0.4.0")];
+const PROTOCOLS: &[(u32, &str)] = &[(20, "0.2.0"), (21, "0.3.0"), (22, "0.4.0"), (23, "0.5.0")];
 
 /// The protocol version of this build.
 pub const PROTOCOL_VERSION: u32 = PROTOCOLS[PROTOCOLS.len() - 1].0;
