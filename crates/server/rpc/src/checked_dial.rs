@@ -1,8 +1,8 @@
 //! Dials a member only if that member answers at its address.
 //!
 //! Two homes can have the same private address, and a new machine can get that of a dead one. The dial then fails, so that
-//! a spare or a relay is used instead. A neighbour is checked by the handshake of its link, and another member once for each
-//! of its processes.
+//! a spare or a relay is used instead. The connection of a link is checked by its handshake. For the others, the member
+//! identifies itself once for each of its processes.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -62,6 +62,8 @@ pub(crate) struct CheckedDial {
     pub key: ClusterKey,
     pub findings: Findings,
     pub member: NodeId,
+    /// Whether the first call on each connection is a link's handshake.
+    pub has_handshake: bool,
 }
 
 impl CheckedDial {
@@ -85,7 +87,7 @@ impl CheckedDial {
                     Ok(true)
                 }
             }
-            _ if membership.has_neighbor(member) => Ok(false),
+            _ if self.has_handshake => Ok(false),
             Some(Finding::Member { address: known, nonce }) if known == address => {
                 Ok(membership.with_announcements(|all| all.get(member).is_none_or(|peer| peer.nonce != nonce)))
             }

@@ -16,6 +16,7 @@ use overlay_transport::fault_injection::Throttle;
 use overlay_transport::services::{Hello, LinkKind};
 use tokio::sync::mpsc;
 
+use crate::checked_dial::CheckedDial;
 use crate::peer_link::PeerLink;
 use crate::relay::Routes;
 
@@ -65,22 +66,29 @@ impl Dialer {
 
     /// Returns the lazy connection of a link. The peer's address is looked up when the connection is dialled.
     pub fn link(&self, peer: &NodeId) -> PeerLink {
-        let (connector, address, key) = self.connection_parts(peer);
+        let connector = self.routes.or_spare(CheckedDial { has_handshake: true, ..self.dial(peer) });
         let throttle = self.faults.as_ref().map(|faults| Throttle::new(faults.source(&self.hello.process_id, peer)));
-        PeerLink::new(connector, address, key).with_throttle(throttle.map(Arc::new))
+        PeerLink::new(connector, self.resolver(peer), self.routes.key.clone()).with_throttle(throttle.map(Arc::new))
     }
 
-    /// Returns what a connection to a peer needs, if it must not be relayed. The connector applies any injected faults.
+    /// Returns what a connection to a peer needs, if it must not be relayed.
     pub fn connection_parts(&self, peer: &NodeId) -> (SharedConnector, AddressResolver, ClusterKey) {
+        (self.routes.or_spare(self.dial(peer)), self.resolver(peer), self.routes.key.clone())
+    }
+
+    /// Returns a connector that dials a peer, and applies any injected faults.
+    fn dial(&self, peer: &NodeId) -> CheckedDial {
         let mut direct = Arc::clone(&self.routes.direct);
         if let Some(faults) = &self.faults {
             direct = faults.wrap_connector(&self.hello.process_id, peer, direct);
         }
-        let connector = self.routes.or_spare(direct, peer);
+        self.routes.dial(direct, peer)
+    }
+
+    fn resolver(&self, peer: &NodeId) -> AddressResolver {
         let membership = Arc::downgrade(&self.membership);
         let peer = peer.clone();
-        let address = move || membership.upgrade()?.dial_address(&peer);
-        (connector, Arc::new(address), self.routes.key.clone())
+        Arc::new(move || membership.upgrade()?.dial_address(&peer))
     }
 
     /// Returns a connection to a fixed address, whichever node listens there.

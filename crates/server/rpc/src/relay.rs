@@ -82,15 +82,15 @@ impl Routes {
     }
 
     /// Returns a connector that dials through `direct`, and fails unless `member` answers.
-    pub fn checked(&self, direct: SharedConnector, member: &NodeId) -> SharedConnector {
+    pub fn dial(&self, direct: SharedConnector, member: &NodeId) -> CheckedDial {
         let Routes { membership, key, findings, .. } = self.clone();
-        Arc::new(CheckedDial { membership, direct, key, findings, member: member.clone() })
+        CheckedDial { membership, direct, key, findings, member: member.clone(), has_handshake: false }
     }
 
-    /// Returns a connector that falls back from dialling `neighbor` through `direct` to its spares.
-    pub fn or_spare(&self, direct: SharedConnector, neighbor: &NodeId) -> SharedConnector {
-        let spares = SpareConnector { spares: Arc::clone(&self.spares), neighbor: neighbor.clone() };
-        Arc::new(DirectFirst::new(self.checked(direct, neighbor), Arc::new(spares), self.silent_addresses.clone()))
+    /// Returns a connector that falls back from dialling a neighbour to its spares.
+    pub fn or_spare(&self, dial: CheckedDial) -> SharedConnector {
+        let spares = SpareConnector { spares: Arc::clone(&self.spares), neighbor: dial.member.clone() };
+        Arc::new(DirectFirst::new(Arc::new(dial), Arc::new(spares), self.silent_addresses.clone()))
     }
 
     /// Returns a connector that falls back from `first` to the links that lead to `member`.
@@ -120,7 +120,7 @@ impl Routes {
 
     /// Connects to a member by way of `hop`, through at most `relays` further nodes.
     async fn connect_through(&self, hop: NextHop, relays: u8) -> io::Result<Connection> {
-        let connection = self.or_spare(Arc::clone(&self.direct), &hop.neighbor).connect(hop.address).await?;
+        let connection = self.or_spare(self.dial(Arc::clone(&self.direct), &hop.neighbor)).connect(hop.address).await?;
         let Some(address) = hop.onward else { return Ok(connection) };
         Upgrade::Relay { address, relays }.request(connection, &self.key.clone().into()).await
     }
@@ -139,7 +139,7 @@ impl Connector for Routes {
         let direct = Arc::clone(&self.direct);
         match member_address::split(&address) {
             (Some(member), host_port) => {
-                self.or_relayed(self.checked(direct, &member), &member).connect(host_port.to_owned())
+                self.or_relayed(Arc::new(self.dial(direct, &member)), &member).connect(host_port.to_owned())
             }
             (None, _) => direct.connect(address),
         }

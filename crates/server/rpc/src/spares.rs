@@ -167,7 +167,7 @@ async fn replace_when_taken(dialer: &Dialer, neighbor: &NodeId, is_used: &Atomic
 async fn open_until_taken(dialer: &Dialer, neighbor: &NodeId) -> io::Result<Connection> {
     let address = dialer.membership.dial_address(neighbor).ok_or(io::ErrorKind::NotFound)?;
     let open = async {
-        let connection = dialer.routes.checked(Arc::clone(&dialer.routes.direct), neighbor).connect(address).await?;
+        let connection = dialer.routes.dial(Arc::clone(&dialer.routes.direct), neighbor).connect(address).await?;
         let upgrade = Upgrade::Reverse { from: dialer.membership.me().clone() };
         upgrade.request(connection, &dialer.routes.key.clone().into()).await
     };
