@@ -121,7 +121,7 @@ impl Candidates {
     }
 
     /// Adds the Leader that the candidate at `index` has named, unless it is known. That candidate relays the connections if
-    /// this host cannot dial it.
+    /// it can, because the address may be private, and mean another node here.
     fn accept_referral(&self, index: usize, failure: &Failure) {
         if let Some((connector, credential)) = &self.referral_access
             && let Some(address) = &failure.leader_address
@@ -129,7 +129,7 @@ impl Candidates {
         {
             self.referred.get_or_init(|| {
                 let relay = self.get(index).address.clone();
-                let connector = DirectFirst::through(Arc::clone(connector), relay, credential.clone());
+                let connector = DirectFirst::relay_first(Arc::clone(connector), relay, credential.clone());
                 Candidate::new(Arc::new(connector), address.clone(), credential)
             });
         }

@@ -57,6 +57,12 @@ impl DirectFirst {
         DirectFirst::new(direct, Arc::new(detour), SilentAddresses::default())
     }
 
+    /// Like [`DirectFirst::through`] with the roles swapped, for an address that only the member at `relay` can vouch for.
+    pub fn relay_first(direct: SharedConnector, relay: String, credential: Credential) -> DirectFirst {
+        let through = DirectFirst::through(direct, relay, credential);
+        DirectFirst::new(through.detour, through.direct, through.silent_addresses)
+    }
+
     async fn race(self, address: String) -> io::Result<Connection> {
         let mut head_start = if self.silent_addresses.contains(&address) { Duration::ZERO } else { HEAD_START };
         let mut dial = self.direct.connect(address.clone());
@@ -101,6 +107,10 @@ impl Connector for ThroughMember {
         let dial = self.direct.connect(self.relay.clone());
         let credential = self.credential.clone();
         Box::pin(async move { Upgrade::Relay { address, relays: RELAYS_MAX }.request(dial.await?, &credential).await })
+    }
+
+    fn is_encrypted(&self) -> bool {
+        self.direct.is_encrypted()
     }
 }
 
