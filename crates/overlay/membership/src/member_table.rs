@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use overlay_cluster::routing::{Announcements, JoinState, JoinedNode, JoinedNodes, Placement, Topology};
+use overlay_cluster::routing::{Announcements, FailureDomain, JoinState, JoinedNode, JoinedNodes, Placement, Topology};
 use overlay_config::{Config, join_host_port};
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
@@ -201,19 +201,15 @@ impl Membership {
     }
 
     /// Returns the failure domain of each member.
-    pub(crate) fn failure_domains(&self, state: &MembershipState) -> BTreeMap<NodeId, String> {
-        let ids = state.announcements.members();
-        ids.filter_map(|id| Some((id.clone(), self.failure_domain(state, id)?))).collect()
-    }
-
-    /// Returns the address that a member shares with those that fail together with it: that of its router, or else its host.
-    pub(crate) fn failure_domain(&self, state: &MembershipState, id: &NodeId) -> Option<String> {
-        let entry = state.members.nodes().get(id);
-        if let Some(router) = entry.and_then(|entry| entry.router) {
-            return Some(router.to_string());
-        }
-        let joined_host = state.members.nodes().member(id).map(|entry| &entry.host);
-        joined_host.or_else(|| self.config.process(id).map(|process| &process.host)).cloned()
+    pub(crate) fn failure_domains(&self, state: &MembershipState) -> BTreeMap<NodeId, FailureDomain> {
+        let table = state.members.nodes();
+        let configured = self.config.processes.values().map(|process| (&process.id, &process.host));
+        let joined = table.members().map(|(id, node)| (id, &node.host));
+        let domain = |id, host: &String| FailureDomain {
+            router: table.get(id).and_then(|node| node.router),
+            host: host.clone(),
+        };
+        configured.chain(joined).map(|(id, host)| (id.clone(), domain(id, host))).collect()
     }
 
     fn set_member_table(&self, state: &mut MembershipState, next: JoinedNodes) {

@@ -290,7 +290,7 @@ impl Membership {
             root: topology.succession.first().unwrap_or(&self.me).clone(),
             members: topology.data_members(),
             lost_members,
-            hosts: self.failure_domains(state),
+            domains: self.failure_domains(state),
             partitions,
             graph: topology.links.clone(),
             replicas: self.config.effective_replicas(state.members.nodes()),

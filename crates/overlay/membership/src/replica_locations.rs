@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use overlay_cluster::consensus::WriteMode;
+use overlay_cluster::routing::failure_domain::spread;
 use overlay_cluster::routing::{NodeState, Placement, Replicas};
 use overlay_core::{DateRange, NodeId, PartitionId, Team};
 use tokio::sync::watch;
@@ -125,17 +126,7 @@ impl PlacementHandle<'_> {
         others.retain(|node| *node != membership.me);
         let state = membership.lock();
         others.sort_by_cached_key(|node| !state.routes.is_near(node));
-        let mut domains = BTreeSet::from([membership.failure_domain(&state, &membership.me)]);
-        let mut nodes = vec![membership.me.clone()];
-        let mut in_same_domains = Vec::new();
-        for node in others {
-            if domains.insert(membership.failure_domain(&state, &node)) {
-                nodes.push(node);
-            } else {
-                in_same_domains.push(node);
-            }
-        }
-        nodes.extend(in_same_domains);
+        let mut nodes = spread([&membership.me].into_iter().chain(&others), &membership.failure_domains(&state));
         nodes[1..].sort_by_cached_key(|node| state.is_slow(node));
         drop(state);
         if let Replicas::Count(count) = membership.config.effective_replicas(&joined)

@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use overlay_core::NodeId;
 
+use crate::routing::failure_domain::{FailureDomain, spread};
+
 /// The members in the order in which they should vote.
 #[derive(Debug, Default)]
 pub struct Ranking {
@@ -12,23 +14,16 @@ pub struct Ranking {
 }
 
 impl Ranking {
-    /// Puts live members first, one from each failure domain before a second from any, and otherwise keeps the order of
-    /// `preferred`. A member that is not in `domains` fails by itself.
-    pub fn new(preferred: &[NodeId], domains: &BTreeMap<NodeId, String>, is_down: impl Fn(&NodeId) -> bool) -> Ranking {
-        let down: BTreeSet<NodeId> = preferred.iter().filter(|id| is_down(id)).cloned().collect();
-        let mut members_by_domain: BTreeMap<&str, usize> = BTreeMap::new();
-        let mut ranked = Vec::with_capacity(preferred.len());
-        for id in preferred {
-            let mut rank = if down.contains(id) { usize::MAX } else { 0 };
-            if let (0, Some(domain)) = (rank, domains.get(id)) {
-                let earlier = members_by_domain.entry(domain).or_default();
-                rank = *earlier;
-                *earlier += 1;
-            }
-            ranked.push((rank, id));
-        }
-        ranked.sort_by_key(|(rank, _)| *rank);
-        Ranking { members: ranked.into_iter().map(|(_, id)| id.clone()).collect(), down }
+    /// Puts live members first, [spread] over their failure domains, and otherwise keeps the order of `preferred`.
+    pub fn new(
+        preferred: &[NodeId],
+        domains: &BTreeMap<NodeId, FailureDomain>,
+        is_down: impl Fn(&NodeId) -> bool,
+    ) -> Ranking {
+        let (down, live): (Vec<&NodeId>, Vec<&NodeId>) = preferred.iter().partition(|id| is_down(id));
+        let mut members = spread(live.into_iter(), domains);
+        members.extend(down.iter().copied().cloned());
+        Ranking { members, down: down.into_iter().cloned().collect() }
     }
 
     /// Iterates over the members, the fittest first.
@@ -55,7 +50,10 @@ mod tests {
     #[test]
     fn voters_are_alive_and_spread_over_failure_domains() {
         let succession = ["a1", "a2", "a3", "b1", "b2", "c1"].map(NodeId::from);
-        let domains = succession.iter().map(|id| (id.clone(), id.as_str()[..1].to_owned())).collect();
+        let domains = succession
+            .iter()
+            .map(|id| (id.clone(), FailureDomain { router: None, host: id.as_str()[..1].to_owned() }))
+            .collect();
         let rank =
             |down: &str| join_ids(Ranking::new(&succession, &domains, |id| down.contains(id.as_str())).iter(), " ");
         assert_eq!(rank(""), "a1 b1 c1 a2 b2 a3");

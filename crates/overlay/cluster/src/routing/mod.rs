@@ -3,6 +3,7 @@
 //! Membership:
 //! - [`topology`]: the members, their roles and the links that should exist.
 //! - [`member_table`]: the nodes that joined at run time.
+//! - [`failure_domain`]: the members that fail together.
 //! - [`rings`]: the links that those nodes get.
 //! - [`succession`]: the choice of the Leader.
 //! - [`promptness`]: whether a node is too slow to lead.
@@ -25,6 +26,7 @@ pub mod adoption;
 pub mod announcements;
 pub mod assignment;
 pub mod cost;
+pub mod failure_domain;
 pub mod forwarding;
 pub mod graph;
 pub mod inventory;
@@ -42,6 +44,7 @@ pub mod tree;
 pub use announcements::{Announcement, Announcements, Load, NodeState, ReceiveOutcome};
 pub use assignment::{Assignment, FailedPaths, ScanOrder, Snapshot};
 pub use cost::{LinkCost, ScanSize};
+pub use failure_domain::FailureDomain;
 pub use forwarding::Forwarding;
 pub use graph::Graph;
 pub use inventory::{KnownPartition, TableId};

@@ -26,8 +26,8 @@
 //! depend on B.
 //!
 //! Shared fate divides the members into disjoint groups. Whichever member receives the first replica, a greedy choice
-//! therefore finds a second one in another group if there is one. Avoiding shared fate and shared hosts takes priority
-//! over balance.
+//! therefore finds a second one in another group if there is one. Avoiding shared fate, routers and hosts takes
+//! priority over balance.
 //!
 //! The first replica goes to a member that already has the files, if one is below its fair share, so that it can serve
 //! queries while the others fetch theirs.
@@ -51,8 +51,8 @@ use overlay_core::{Date, NodeId, PartitionId, Team};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{Xxh3, xxh3_64, xxh3_64_with_seed};
 
-use super::Graph;
 use super::inventory::symmetric_difference;
+use super::{FailureDomain, Graph};
 
 /// The replication factor.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -94,8 +94,8 @@ pub struct PlacementInput {
     pub members: BTreeMap<NodeId, Team>,
     /// The members that have been unreachable for so long that their replicas are placed elsewhere.
     pub lost_members: BTreeSet<NodeId>,
-    /// The host of each member, or the router that it is behind. A member without an entry is assumed to have its own host.
-    pub hosts: BTreeMap<NodeId, String>,
+    /// A member without an entry is assumed to fail by itself.
+    pub domains: BTreeMap<NodeId, FailureDomain>,
     pub partitions: Vec<PartitionToPlace>,
     /// The configured links, whether or not they are up.
     pub graph: Graph,
@@ -281,17 +281,22 @@ impl<'a> Layout<'a> {
         self.input.unreachable_members.contains(member) && self.input.pending_partitions.contains(&partition.id)
     }
 
-    /// Returns whether the loss of one node would disconnect `member` and all `others`, and whether it shares a host with one.
-    fn risk(&self, others: &[&NodeId], member: &NodeId) -> (bool, bool) {
+    /// Returns whether the loss of one node would disconnect `member` and all `others`, whether it shares a router or a host
+    /// with one, and whether that is a host.
+    fn risk(&self, others: &[&NodeId], member: &NodeId) -> [bool; 3] {
         let cuts_all = |cut: &NodeId| others.iter().all(|other| self.cut_nodes[other].contains(cut));
         let shares_fate = !others.is_empty() && self.cut_nodes[member].iter().any(cuts_all);
-        let host = self.input.hosts.get(member);
-        (shares_fate, host.is_some() && others.iter().any(|other| self.input.hosts.get(*other) == host))
+        let domains = &self.input.domains;
+        let shares = |relation: fn(&FailureDomain, &FailureDomain) -> bool| {
+            let mut other_domains = others.iter().filter_map(|other| domains.get(*other));
+            domains.get(member).is_some_and(|own| other_domains.any(|other| relation(own, other)))
+        };
+        [shares_fate, shares(FailureDomain::overlaps), shares(FailureDomain::eq)]
     }
 
     fn has_safer_member(&self, others: &[&NodeId], member: &NodeId, eligible: &BTreeSet<&NodeId>) -> bool {
         let risk = self.risk(others, member);
-        risk != (false, false) && eligible.iter().any(|next| !others.contains(next) && self.risk(others, next) < risk)
+        risk != [false; 3] && eligible.iter().any(|next| !others.contains(next) && self.risk(others, next) < risk)
     }
 
     fn add(&mut self, partition: &PartitionToPlace, member: &'a NodeId, nodes: &mut Vec<&'a NodeId>) {
@@ -389,7 +394,7 @@ impl<'a> Layout<'a> {
 /// failover to a Leader on another platform can trigger one extra rebalancing.
 fn input_digest(input: &PlacementInput) -> u64 {
     let mut hasher = Xxh3::new();
-    (&input.root, &input.members, &input.lost_members, &input.hosts, input.replicas).hash(&mut hasher);
+    (&input.root, &input.members, &input.lost_members, &input.domains, input.replicas).hash(&mut hasher);
     input.graph.links().for_each(|link| link.hash(&mut hasher));
     input
         .partitions

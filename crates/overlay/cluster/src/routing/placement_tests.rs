@@ -27,7 +27,7 @@ fn input(links: &str, leader: &str, members: &str, days: u32, replicas: Replicas
         partitions: partitions.collect(),
         members,
         lost_members: BTreeSet::new(),
-        hosts: BTreeMap::new(),
+        domains: BTreeMap::new(),
         graph: parse_graph(links),
         replicas,
         previous_placement: None,
@@ -121,15 +121,31 @@ fn skips_lost_members() {
     assert_eq!(place(&all_lost).replica_nodes, before.replica_nodes);
 }
 
+fn on_host(host: &str) -> FailureDomain {
+    FailureDomain { router: None, host: host.to_owned() }
+}
+
+#[test]
+fn spreads_replicas_across_routers_and_then_across_the_hosts_behind_one() {
+    let mut input = input(DENSE_TOPOLOGY, "A", "B C D E", 20, Replicas::Count(3));
+    let behind = |router, host| FailureDomain { router: Some([203, 0, 113, router].into()), ..on_host(host) };
+    let domains = [("B", behind(1, "x")), ("C", behind(1, "x")), ("D", behind(1, "y")), ("E", behind(2, "x"))];
+    input.domains = domains.map(|(id, domain)| (id.into(), domain)).into();
+    for (id, nodes) in &place(&input).replica_nodes {
+        assert!(nodes.contains(&"D".into()) && nodes.contains(&"E".into()), "{id}: {nodes:?}");
+    }
+}
+
 #[test]
 fn spreads_replicas_across_hosts() {
     let mut input = input(DENSE_TOPOLOGY, "A", "B C D E", 40, Replicas::Count(2));
-    input.hosts =
-        [("B", "one"), ("C", "one"), ("D", "other"), ("E", "other")].map(|(id, host)| (id.into(), host.into())).into();
+    input.domains = [("B", "one"), ("C", "one"), ("D", "other"), ("E", "other")]
+        .map(|(id, host)| (id.into(), on_host(host)))
+        .into();
     // The other host has none of the files.
     input.partitions.iter_mut().for_each(|partition| partition.nodes_with_files = vec!["B".into(), "C".into()]);
     for (id, nodes) in place(&input).replica_nodes {
-        assert!(input.hosts[&nodes[0]] == "one" && input.hosts[&nodes[1]] == "other", "{id}: {nodes:?}");
+        assert!(input.domains[&nodes[0]].host == "one" && input.domains[&nodes[1]].host == "other", "{id}: {nodes:?}");
     }
 }
 
@@ -254,7 +270,7 @@ fn every_member_gets_its_share_and_little_else_moves() {
 #[test]
 fn replicas_move_apart_when_another_host_joins() {
     let mut input = input(DENSE_TOPOLOGY, "A", "B C", 20, Replicas::Count(2));
-    input.hosts = [("B", "one"), ("C", "one"), ("D", "other")].map(|(id, host)| (id.into(), host.into())).into();
+    input.domains = [("B", "one"), ("C", "one"), ("D", "other")].map(|(id, host)| (id.into(), on_host(host))).into();
     input.previous_placement = Some(Arc::new(place(&input)));
     input.members.insert("D".into(), "t".into());
     assert_eq!(place(&input).partitions_on(&"D".into()).len(), 20);
