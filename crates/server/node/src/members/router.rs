@@ -34,7 +34,7 @@ pub async fn watch_router(node: Arc<NodeContext>, dialer: Dialer) -> Infallible 
         if !membership.with_announcements(|all| all.iter_reachable().nth(1).is_some()) {
             continue;
         }
-        let Some(seen) = address_seen_by_others(&node, &dialer).await else {
+        let Some(seen) = address_seen_by_others(&node, &dialer, own, entry.router).await else {
             tokio::time::sleep(RETRY_DELAY).await;
             continue;
         };
@@ -43,11 +43,21 @@ pub async fn watch_router(node: Arc<NodeContext>, dialer: Dialer) -> Infallible 
     }
 }
 
-/// Returns the address from which the first member that can be dialled sees this node.
-async fn address_seen_by_others(node: &NodeContext, dialer: &Dialer) -> Option<IpAddr> {
+/// Returns the address from which the first member that can be dialled sees this node. Members in the subnet of `own`, or
+/// behind its known `router`, are not asked: they would deny a router whenever the site has lost its uplink.
+async fn address_seen_by_others(
+    node: &NodeContext,
+    dialer: &Dialer,
+    own: IpAddr,
+    router: Option<IpAddr>,
+) -> Option<IpAddr> {
     let membership = &node.membership;
     let topology = membership.topology();
-    let is_witness = |id: &&NodeId| *id != node.me() && membership.is_alive(id);
+    let members = membership.joined_nodes();
+    let is_nearby = |entry: &JoinedNode| {
+        entry.host.parse().is_ok_and(|other| share_subnet(own, other)) || (router.is_some() && entry.router == router)
+    };
+    let is_witness = |id: &&NodeId| !members.get(id).is_some_and(is_nearby) && membership.is_alive(id);
     let witnesses = Vec::from_iter(topology.succession.iter().filter(is_witness).take(WITNESSES_MAX));
     for id in witnesses {
         if let Ok(identity) = dialer.link_to(node.address_of(id)).identify(CALL_TIMEOUT).await
@@ -58,6 +68,15 @@ async fn address_seen_by_others(node: &NodeContext, dialer: &Dialer) -> Option<I
         }
     }
     None
+}
+
+/// Returns whether two addresses have the same prefix of the usual length: 24 bits, or 64 for IPv6.
+fn share_subnet(one: IpAddr, other: IpAddr) -> bool {
+    match (one, other) {
+        (IpAddr::V4(one), IpAddr::V4(other)) => one.octets()[..3] == other.octets()[..3],
+        (IpAddr::V6(one), IpAddr::V6(other)) => one.octets()[..8] == other.octets()[..8],
+        _ => false,
+    }
 }
 
 fn publish(node: &NodeContext, router: Option<IpAddr>) {
