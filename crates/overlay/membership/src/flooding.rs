@@ -341,9 +341,13 @@ impl NeighborTable {
         costs
     }
 
-    /// Iterates over the links to live members.
+    /// Iterates over the links to live members, except those that have never worked, such as one between two homes.
     fn to_live_members<'a>(&'a self, all_announcements: &'a Announcements) -> impl Iterator<Item = &'a Neighbor> {
-        self.links.iter().filter(|(id, _)| all_announcements.get(id).is_some()).map(|(_, entry)| entry)
+        let links = self
+            .links
+            .iter()
+            .filter(|(id, entry)| entry.first_success_at.is_some() && all_announcements.get(id).is_some());
+        links.map(|(_, entry)| entry)
     }
 
     /// Returns the stalls of each link to a live member.

@@ -3,9 +3,9 @@
 //! Each rule decides among the nodes that the earlier ones leave:
 //!
 //! 1. It has disk space, because it stores uploads.
-//! 2. It is not [slow](super::promptness) to reach the others.
-//! 3. It is the configured Leader.
-//! 4. It can be dialled, so that commands and new nodes reach it.
+//! 2. It can be dialled, so that commands and new nodes reach it, or is the configured Leader.
+//! 3. It is not [slow](super::promptness) to reach the others.
+//! 4. It is the configured Leader.
 //! 5. It leads already. Of two such nodes, a majority has supported one in a later ballot.
 //! 6. It is first in the *succession*: the nodes listed in the configuration, team leaders, workers, and joined nodes.
 //!
@@ -89,7 +89,8 @@ pub fn leader<'a>(
         let announcement = announcements.get(node);
         let is_disk_full = announcement.is_some_and(|peer| peer.is_disk_full);
         let Candidacy { is_slow, is_undialable, tenure } = announcement.map(|peer| peer.candidacy).unwrap_or_default();
-        (is_disk_full, is_slow, Some(*node) != configured, is_undialable, Reverse(tenure))
+        let is_substitute = Some(*node) != configured;
+        (is_disk_full, is_undialable && is_substitute, is_slow, is_substitute, Reverse(tenure))
     };
     available.min_by_key(rank).map(|(node, incarnation)| (node.clone(), incarnation))
 }
@@ -236,6 +237,7 @@ mod tests {
         assert_eq!(leader_among(&[("C", hidden(idle)), ("D", leads(2))]), "C");
         assert_eq!(leader_among(&[("C", slow(leads(2))), ("B", idle), ("D", idle)]), "B");
         assert_eq!(leader_among(&[("B", hidden(leads(2))), ("D", idle)]), "D");
+        assert_eq!(leader_among(&[("B", hidden(idle)), ("D", slow(leads(2)))]), "D", "a hub of lossy homes");
         assert_eq!(leader_among(&[("B", slow(idle)), ("D", slow(leads(2)))]), "D");
     }
 
