@@ -121,7 +121,10 @@ fn set_aside(config: &Config, id: &NodeId, directory: RetiredDirectory) -> Resul
         CliError::with_cause(Exit::FAILED, format!("cannot clean up the files of {id}"), &error)
     };
     if let Some(preserved_dir) = directory.dispose().map_err(to_cli_error)? {
-        eprintln!("replicas that {id} has not seen on other members are kept in {}", preserved_dir.display());
+        eprintln!(
+            "the replicas and logs that {id} has not seen on other members are kept in {}",
+            preserved_dir.display()
+        );
     }
     record::delete(id);
     let is_founder = config.joined.is_none() && config.state_dir == state_path();

@@ -227,6 +227,50 @@ fn a_new_disk_takes_over_the_first_nodes_id_and_the_old_disk_joins_with_its_repl
 }
 
 #[test]
+#[ignore = "long"]
+fn a_member_that_booted_once_without_its_disk_keeps_its_directory_of_logs() {
+    let hosts = [(); 3].map(|()| Host::new());
+    let (_first, address) = hosts[0].start_member(&[]);
+    let arguments = ["--join", &address, "--id", "N2"];
+    let (second, _) = hosts[1].start_member(&arguments);
+    let _third = hosts[2].start_member(&["--join", &address]);
+    hosts[0].wait_until_replicated(3);
+    kill(second);
+    hosts[0].wait_until_replicated(2);
+    let wal_dir =
+        || fs::read_dir(hosts[1].0.path().join(".overlay/nodes")).unwrap().next().unwrap().unwrap().path().join("wal");
+    fs::create_dir_all(wal_dir()).unwrap();
+    fs::write(wal_dir().join("evidence"), "rows").unwrap();
+
+    let no_disk = Host::new();
+    let (replacement, _) = no_disk.start_member(&arguments);
+    hosts[0].wait_until_replicated(3);
+    kill(replacement);
+    hosts[0].wait_until_replicated(2);
+    let _second = hosts[1].start_member(&arguments);
+    assert_eq!(fs::read_to_string(wal_dir().join("evidence")).unwrap(), "rows");
+}
+
+#[test]
+#[ignore = "long"]
+fn a_new_disk_cannot_take_the_id_of_the_node_with_the_source_files() {
+    let hosts = [(); 3].map(|()| Host::new());
+    let options = GenerateOptions { days: 2, sites: 4, ..GenerateOptions::default() };
+    generate(&hosts[0].0.path().join("files"), &options).unwrap();
+    let (first, address) = hosts[0].start_member(&["--data", "files"]);
+    let (_second, second_address) = hosts[1].start_member(&["--join", &address]);
+    let _third = hosts[2].start_member(&["--join", &address]);
+    hosts[0].wait_until_replicated(3);
+    kill(first);
+    hosts[1].wait_until_replicated(2);
+
+    let new_disk = Host::new();
+    let mut command = new_disk.command(&["node", "--join", &second_address, "--id", "N1"]);
+    let refused = Process::start(command.env("OVERLAY_KEY", CLUSTER_KEY), "the new disk".to_owned());
+    refused.wait().assert_exit(2, &["N1 may be the only node with the source files"]);
+}
+
+#[test]
 fn a_cloned_state_directory_is_rejected() {
     let first = Host::new();
     let second = Host::new();

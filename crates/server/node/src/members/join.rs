@@ -55,6 +55,10 @@ impl MemberManager {
             }
             Some(id) if !config.is_removable(id) => "is the id of a node in the configuration file; choose another id",
             Some(id) if id != name || membership.is_alive(id) => "is already in use; every node needs a unique id",
+            // A table of source files consists of what its nodes list, and the new node would list none.
+            Some(id) if topology.members.contains_key(id) && membership.joined_nodes().member(id).is_none() => {
+                "may be the only node with the source files of a table; start it again, or choose another id"
+            }
             Some(_) | None => return Ok(()),
         };
         Err(self.node.fail(Reason::InvalidQuery, format!("{truncated_id} {problem}")))

@@ -85,8 +85,8 @@ impl RetiredDirectory {
 }
 
 /// Copies the replicas that removed nodes left in the state directory to a node that is about to start, and returns
-/// their number. The originals stay, because the node may have joined another cluster, which deletes unknown
-/// partitions.
+/// their number. It also gets the logs of the last node with its id, because the catalog finds their copies by that.
+/// The originals stay, because the node may have joined another cluster, which deletes what it does not know.
 pub fn restore_replicas(config: &Config, id: &NodeId) -> io::Result<usize> {
     let Ok(archived) = fs::read_dir(config.state_dir.join(ARCHIVE_DIR)) else { return Ok(0) };
     let disk = Disk::default();
@@ -95,8 +95,14 @@ pub fn restore_replicas(config: &Config, id: &NodeId) -> io::Result<usize> {
     };
     let state = StateDir::open(config, fingerprint(config), id, &disk).map_err(io::Error::other)?;
     let own_store = open(&state.replicas_dir())?;
+    let mut own_logs = Vec::new();
     for entry in archived {
         let node_dir = entry?.path();
+        let logs = node_dir.join(state.wal_dir().file_name().unwrap_or_default());
+        let is_own = node_dir.file_name().is_some_and(|name| name.to_string_lossy().starts_with(&format!("{id}@")));
+        if is_own && let Ok(modified) = fs::metadata(&logs).and_then(|logs| logs.modified()) {
+            own_logs.push((modified, logs));
+        }
         for directory in [state.replicas_dir(), state.uploads_dir()] {
             let archived_store = open(&node_dir.join(directory.file_name().unwrap_or_default()))?;
             for partition in archived_store.ids() {
@@ -106,5 +112,20 @@ pub fn restore_replicas(config: &Config, id: &NodeId) -> io::Result<usize> {
             }
         }
     }
+    if let Some((_, logs)) = own_logs.into_iter().max().filter(|_| !state.wal_dir().exists()) {
+        copy_durably(&logs, &state.wal_dir(), &disk)?;
+    }
     Ok(own_store.ids().len())
+}
+
+fn copy_durably(from: &Path, to: &Path, disk: &Disk) -> io::Result<()> {
+    if !from.is_dir() {
+        return disk.replace(to, &fs::read(from)?);
+    }
+    fs::create_dir(to)?;
+    for entry in fs::read_dir(from)? {
+        let entry = entry?;
+        copy_durably(&entry.path(), &to.join(entry.file_name()), disk)?;
+    }
+    disk.sync_dir(to)
 }
