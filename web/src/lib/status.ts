@@ -36,7 +36,8 @@ export function isReachable(node: NodeSnapshot): boolean {
 }
 
 export function nodeRole(node: NodeSnapshot, cluster: ClusterSnapshot): string {
-  if (node.id === cluster.leader) return node.role === "leader" ? "Leader" : "Acting Leader";
+  const standsIn = cluster.nodes.some((other) => other.role === "leader" && other.id !== node.id);
+  if (node.id === cluster.leader) return standsIn ? "Acting Leader" : "Leader";
   return { leader: "Former Leader", team_leader: "Team leader", worker: "Worker" }[node.role];
 }
 

@@ -1,4 +1,4 @@
-// Arranges the overlay graph in layers, by distance from the configured Leader.
+// Arranges the overlay graph in layers, by distance from the configured Leader, or else from the lowest id.
 //
 // The result depends only on the nodes, the configured links and the available size. Failures, adopted links and a
 // change of Leader move nothing. A large cluster is a grid in the order of ids instead.
@@ -135,9 +135,10 @@ function layersOf(nodes: NodeSnapshot[], links: LinkSnapshot[]): string[][] {
   }
   const remaining = new Set([...neighbors.keys()].sort(compareIds));
   const layers: string[][] = [];
-  let layer = nodes.filter((node) => node.role === "leader").map((node) => node.id);
+  const root = nodes.find((node) => node.role === "leader")?.id ?? [...remaining][0];
+  let layer = root === undefined ? [] : [root];
   while (remaining.size > 0) {
-    // Nodes without a path to the Leader come last.
+    // Nodes without a path to the first come last.
     if (layer.length === 0) layer = [...remaining];
     layers.push(layer);
     for (const id of layer) remaining.delete(id);
