@@ -19,6 +19,8 @@ run_steps() {
     background workflows check_workflows
     ## Checks the console's source code.
     background web-types check_web
+    ## Lints the Python, TypeScript and shell files that .ci/unlinted.txt does not list.
+    background lint lint_scripts
     ## Installs PostgreSQL, Chromium and the other programs that tests use.
     background test-tools install_test_tools
     ## Installs the packages of the Python tests.
@@ -271,8 +273,18 @@ check_lock_file() {
     cargo-deny --locked --workspace check bans licenses sources
 }
 
+# Runs a command that asks Git about the files of the copy, which has no repository.
+with_git() {
+    GIT_DIR=$(git -C "$OVERLAY_CI_CLONE" rev-parse --absolute-git-dir) "$@"
+}
+
 check_links() {
-    GIT_DIR=$(git -C "$OVERLAY_CI_CLONE" rev-parse --absolute-git-dir) python3 .ci/docs.py links
+    with_git python3 .ci/docs.py links
+}
+
+lint_scripts() {
+    need_linters
+    MYPY_CACHE_DIR=$scratch/mypy with_git python3 .ci/lint.py
 }
 
 build_book() {

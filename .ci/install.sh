@@ -106,6 +106,14 @@ need_web_packages() {
     [ -e web/node_modules ] || ln -s "$tools/web/node_modules" web/
 }
 
+# Puts the programs of `lint.py` in PATH. mypy is among the packages of the tests, because it must find those that scripts import.
+need_linters() {
+    need_conda shellcheck shellcheck=0.11
+    need_python_packages
+    install_tool oxlint from_npm .ci/package.json
+    PATH=$venv/bin:$tools/oxlint/node_modules/.bin:$PATH
+}
+
 need_collectors() {
     need_debian influxd influxdb
     install_tool collectors from_npm tests/collectors/package.json
