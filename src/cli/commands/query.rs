@@ -431,11 +431,8 @@ async fn query_leader(
                 printer.wide = None;
                 *chunks = ChunkSizes::default();
                 may_restart = false;
-                let time_left = timeout.map(|timeout| timeout.saturating_sub(started.elapsed()));
                 stream = tokio::select! {
-                    opened = client.open_with_retry(QuerySpec { time_left, ..spec.clone() }, report_retry) => {
-                        opened.map_err(|failure| to_cli_error(&failure))?
-                    }
+                    opened = stream.restart() => opened.map_err(|failure| to_cli_error(&failure))?,
                     () = interrupt.wait() => return Err(interrupted_error()),
                     () = &mut overdue => return Err(timeout_error(client)),
                 };

@@ -3,6 +3,7 @@
 use std::io;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -28,12 +29,23 @@ const PAUSE_MAX: Duration = Duration::from_secs(8);
 pub(super) struct ActivityMonitor {
     connector: SharedConnector,
     last_received: Arc<Mutex<Instant>>,
+    /// Whether data has arrived since the latest attempt to connect began.
+    has_responded: Arc<AtomicBool>,
 }
 
 impl ActivityMonitor {
     /// Creates a monitor whose last activity is the current time.
     pub(super) fn new(connector: SharedConnector) -> ActivityMonitor {
-        ActivityMonitor { connector, last_received: Arc::new(Mutex::new(Instant::now())) }
+        ActivityMonitor {
+            connector,
+            last_received: Arc::new(Mutex::new(Instant::now())),
+            has_responded: Arc::default(),
+        }
+    }
+
+    /// Returns whether the latest connection has received data. If it has not, a call has probably not reached a node.
+    pub(super) fn has_responded(&self) -> bool {
+        self.has_responded.load(Ordering::Relaxed)
     }
 
     /// Completes once no data has arrived for `duration`, measured from this call at the earliest.
@@ -95,7 +107,13 @@ impl Connector for ActivityMonitor {
     fn connect(&self, address: String) -> BoxFuture<'static, io::Result<Connection>> {
         let connecting = self.connector.connect(address);
         let last_received = Arc::clone(&self.last_received);
-        async move { Ok(connecting.await?.with_read_callback(move || *last_received.lock() = Instant::now())) }.boxed()
+        let has_responded = Arc::clone(&self.has_responded);
+        has_responded.store(false, Ordering::Relaxed);
+        let on_read = move || {
+            *last_received.lock() = Instant::now();
+            has_responded.store(true, Ordering::Relaxed);
+        };
+        async move { Ok(connecting.await?.with_read_callback(on_read)) }.boxed()
     }
 
     fn is_encrypted(&self) -> bool {

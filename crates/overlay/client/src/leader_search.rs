@@ -103,8 +103,8 @@ impl Candidates {
         let _ = self.current.compare_exchange(index, next, Ordering::Relaxed, Ordering::Relaxed);
     }
 
-    pub(super) fn current_address(&self) -> &str {
-        &self.nodes[self.current_index()].address
+    pub(super) fn address(&self, index: usize) -> &str {
+        &self.nodes[index].address
     }
 
     pub(super) fn addresses(&self) -> Vec<String> {

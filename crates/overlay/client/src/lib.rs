@@ -5,7 +5,7 @@
 //! - After a broken connection it requests the next chunk of the same query, unless the query is cancelled on
 //!   disconnect (`result_reader`).
 //! - After losing the Leader it finds the new one (`leader_search`, `leader_watch`, `activity_monitor`), runs the query
-//!   again and skips the rows already delivered (`delivered_rows`).
+//!   again and skips the rows already delivered (`delivered_rows`). It gives up after losing two (`lost_leaders`).
 //! - After a rejection, [`Client::open_with_retry`] retries with exponential backoff (`retry`).
 //!
 //! `statements` executes SQL that writes. [`tables`] uploads and downloads partitions. [`cached_result`] and `host_results` read results from the host
@@ -33,6 +33,7 @@ mod delivered_rows;
 mod host_results;
 mod leader_search;
 mod leader_watch;
+mod lost_leaders;
 mod result_reader;
 mod retry;
 mod statements;
@@ -60,6 +61,7 @@ use tokio::time::Instant;
 use delivered_rows::DeliveredRows;
 pub use delivered_rows::row_digests;
 use leader_search::{Candidates, LeaderSearch};
+pub use lost_leaders::LostLeaders;
 use result_reader::OriginalQuery;
 pub use result_reader::{MessageCounts, ResultReader};
 use retry::{RetryAttempts, RetryBudget};
@@ -154,7 +156,7 @@ impl Client {
 
     /// Returns the address of the node currently in use.
     pub fn address(&self) -> &str {
-        self.candidates.current_address()
+        self.candidates.address(self.candidates.current_index())
     }
 
     /// Returns the connection to the current node, for making individual calls.
@@ -179,7 +181,7 @@ impl Client {
             spec,
             on_retry: Box::new(on_retry),
         };
-        let reader = self.retry_open(&mut retry, None).await?;
+        let reader = self.retry_open(&mut retry, None, &LostLeaders::default()).await?;
         Ok(ResultReader { retry: Some(retry), ..reader })
     }
 
@@ -187,6 +189,7 @@ impl Client {
         &self,
         retry: &mut RetryState,
         mut rejection: Option<Failure>,
+        lost: &LostLeaders,
     ) -> Result<ResultReader, Failure> {
         loop {
             if let Some(failure) = rejection {
@@ -200,7 +203,7 @@ impl Client {
             }
             let elapsed = retry.started.elapsed();
             let time_left = retry.spec.time_left.map(|left| left.saturating_sub(elapsed));
-            match self.open(QuerySpec { time_left, ..retry.spec.clone() }).await {
+            match self.open_again(QuerySpec { time_left, ..retry.spec.clone() }, lost).await {
                 Ok(reader) => return Ok(reader),
                 Err(failure) => rejection = Some(failure),
             }
@@ -209,6 +212,11 @@ impl Client {
 
     /// Submits a query and returns a reader for its result. Waits for a Leader failover that is in progress.
     pub async fn open(&self, spec: QuerySpec) -> Result<ResultReader, Failure> {
+        self.open_again(spec, &LostLeaders::default()).await
+    }
+
+    /// Like [`Client::open`], for a query that may have lost Leaders before.
+    async fn open_again(&self, spec: QuerySpec, lost: &LostLeaders) -> Result<ResultReader, Failure> {
         let mut search = LeaderSearch::new(spec.time_left);
         loop {
             let time_left = spec.time_left.map(|left| left.saturating_sub(search.elapsed()));
@@ -217,14 +225,24 @@ impl Client {
                 return Err(Failure::new(Reason::Deadline, message));
             }
             let index = self.candidates.current_index();
-            match self.open_at(index, QuerySpec { time_left, ..spec.clone() }).await {
-                Err(failure) => self.candidates.fail_over(index, failure, &mut search).await?,
-                opened => return opened,
+            let failure = match self.open_at(index, QuerySpec { time_left, ..spec.clone() }, lost).await {
+                Ok(reader) => return Ok(reader),
+                Err(failure) => failure,
+            };
+            if self.candidates.monitor(index).has_responded() {
+                lost.record(self, self.candidates.address(index), &failure).await;
+                lost.check()?;
             }
+            self.candidates.fail_over(index, failure, &mut search).await?;
         }
     }
 
-    async fn open_at(&self, candidate_index: usize, spec: QuerySpec) -> Result<ResultReader, Failure> {
+    async fn open_at(
+        &self,
+        candidate_index: usize,
+        spec: QuerySpec,
+        lost: &LostLeaders,
+    ) -> Result<ResultReader, Failure> {
         let encoding = encoding::by_name(spec.encoding)
             .ok_or_else(|| Failure::new(Reason::NoEncoding, format!("unknown encoding {}", spec.encoding)))?;
         let can_reconnect = !spec.cancel_on_disconnect;
@@ -250,7 +268,7 @@ impl Client {
             deadline,
             reconnects: 0,
             retry: None,
-            query: OriginalQuery { spec, started, resubmissions: 0 },
+            query: OriginalQuery { spec, started, resubmissions: 0, lost: lost.clone() },
             delivered: self.resume_enabled.then(DeliveredRows::default),
         })
     }

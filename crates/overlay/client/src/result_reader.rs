@@ -19,14 +19,15 @@ use overlay_transport::node_connection::NodeConnection;
 use tokio::time::Instant;
 
 use crate::delivered_rows::DeliveredRows;
+use crate::lost_leaders::LostLeaders;
 use crate::{Client, RetryState, is_leader_lost};
 
 /// The maximum number of consecutive reconnection attempts.
 const RECONNECTS_MAX: u32 = 3;
 /// The pause before the first reconnection attempt. It doubles with each attempt.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
-/// The maximum number of times that a query is resubmitted after losing its Leader. The query itself may be what
-/// crashes the Leaders.
+/// The maximum number of times that a query is resubmitted, also because a Leader has stepped down or a connection has
+/// broken.
 const RESUBMISSIONS_MAX: u32 = 2;
 /// The timeout for cancelling a query or draining its finished stream.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -46,6 +47,7 @@ pub(super) struct OriginalQuery {
     pub(super) started: Instant,
     /// The number of times that the query was resubmitted after losing its Leader.
     pub(super) resubmissions: u32,
+    pub(super) lost: LostLeaders,
 }
 
 /// Reads the result of a query, chunk by chunk.
@@ -242,13 +244,15 @@ impl ResultReader {
     /// Retries a query that was evicted from the queue before any chunk was read.
     async fn retry_rejected(&mut self, failure: Failure) -> Result<(), Failure> {
         let Some(retry) = self.retry.as_mut().filter(|_| self.next_chunk_index == 0) else { return Err(failure) };
-        let reader = self.client.retry_open(retry, Some(failure)).await?;
+        let reader = self.client.retry_open(retry, Some(failure), &self.query.lost).await?;
         self.switch_to(reader);
         Ok(())
     }
 
     /// Resubmits the query to the new Leader if `failure` means that the old one was lost.
     async fn resubmit(&mut self, failure: Failure) -> Result<(), Failure> {
+        self.query.lost.record(&self.client, self.client.candidates.address(self.candidate_index), &failure).await;
+        self.query.lost.check()?;
         if !is_leader_lost(&failure) || self.query.resubmissions == RESUBMISSIONS_MAX {
             return Err(failure);
         }
@@ -271,13 +275,26 @@ impl ResultReader {
         let reader = match &mut self.retry {
             Some(retry) => {
                 (retry.on_retry)(&failure, Duration::ZERO);
-                self.client.retry_open(retry, None).await?
+                self.client.retry_open(retry, None, &self.query.lost).await?
             }
-            None => self.client.open(QuerySpec { time_left, ..spec.clone() }).await?,
+            None => self.client.open_again(QuerySpec { time_left, ..spec.clone() }, &self.query.lost).await?,
         };
         self.query.resubmissions += 1;
         self.switch_to(reader);
         Ok(())
+    }
+
+    /// Runs the query again from its first row, within its deadline, after it could not resume on a new Leader. The
+    /// caller must discard the rows that it has read.
+    pub async fn restart(self) -> Result<ResultReader, Failure> {
+        let OriginalQuery { spec, started, lost, .. } = self.query;
+        lost.check()?;
+        let Some(mut retry) = self.retry else {
+            let time_left = spec.time_left.map(|left| left.saturating_sub(started.elapsed()));
+            return self.client.open_again(QuerySpec { time_left, ..spec }, &lost).await;
+        };
+        let reader = self.client.retry_open(&mut retry, None, &lost).await?;
+        Ok(ResultReader { retry: Some(retry), ..reader })
     }
 
     /// Continues with a new result of the same query.

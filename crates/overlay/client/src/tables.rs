@@ -24,6 +24,7 @@ use tokio::time::Instant;
 
 use crate::Client;
 use crate::leader_search::{LeaderSearch, should_try_other_node};
+use crate::lost_leaders::LostLeaders;
 
 /// The size of an upload fragment: a few milliseconds on a fast link.
 const FRAGMENT_BYTES: u64 = 256 << 10;
@@ -208,7 +209,8 @@ impl Client {
         }
     }
 
-    /// Calls `prepare` and then `commit` on the Leader, and repeats both after a transient failure.
+    /// Calls `prepare` and then `commit` on the Leader, and repeats both after a transient failure, until two Leaders
+    /// have failed during `commit`.
     ///
     /// # Errors
     /// `OUTCOME_UNKNOWN` if an attempt may have been committed. After any other error nothing was changed.
@@ -223,9 +225,13 @@ impl Client {
         commit: impl Fn(&'a TableConnection) -> C,
     ) -> Result<T, Failure> {
         let is_uncertain = AtomicBool::new(false);
-        let attempt = |node: &'a NodeConnection| {
-            self.unless_leader_replaced(self.candidates.current_index(), async {
+        let lost = LostLeaders::default();
+        let attempt = |node: &'a NodeConnection| async {
+            let index = self.candidates.current_index();
+            let is_sent = AtomicBool::new(false);
+            let calls = async {
                 prepare(node.tables()).await?;
+                is_sent.store(true, Ordering::Relaxed);
                 let was_uncertain = is_uncertain.swap(true, Ordering::Relaxed);
                 let outcome = commit(node.tables()).await;
                 // A reason code other than `OUTCOME_UNKNOWN` means that this attempt changed nothing.
@@ -234,7 +240,16 @@ impl Client {
                     is_uncertain.store(was_uncertain, Ordering::Relaxed);
                 }
                 outcome
-            })
+            };
+            let failure = match self.unless_leader_replaced(index, calls).await {
+                Ok(outcome) => return Ok(outcome),
+                Err(failure) => failure,
+            };
+            if is_sent.load(Ordering::Relaxed) {
+                lost.record(self, self.candidates.address(index), &failure).await;
+                lost.check()?;
+            }
+            Err(failure)
         };
         let mut first_failure = None;
         loop {

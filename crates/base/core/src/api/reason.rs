@@ -269,6 +269,9 @@ reasons! {
     LeaderRestarted = "LEADER_RESTARTED", Unavailable, 503, "08006", FAILED;
     /// The Leader stopped responding, and another node has taken over.
     LeaderSilent = "LEADER_SILENT", Unavailable, 503, "08006", FAILED;
+    /// Two Leaders failed while they had the statement, which may be the cause, so it is not sent to a third.
+    LeadersLost = "LEADERS_LOST", Unavailable, 503, "08006", FAILED,
+        "check `overlay status` and the logs of these nodes before you run the statement again";
     /// The Leader failed while sending a result, and the new Leader has a different table version or different rows.
     ChangedDuringFailover = "CHANGED_DURING_FAILOVER", Unavailable, 503, "08006", FAILED;
     /// The request was sent to a node that is not the Leader.

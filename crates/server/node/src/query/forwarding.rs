@@ -9,6 +9,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
+use overlay_client::LostLeaders;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::query_id::QueryId;
 use overlay_core::api::reason::FailureKind;
@@ -76,7 +77,9 @@ impl QueryForwarder {
     pub async fn submit(&self, spec: &QuerySpec, client: &str) -> Result<Option<QueryHandle>, Failure> {
         let membership = &self.node.membership;
         let time_left = spec.time_left.unwrap_or(Duration::from_secs(membership.config().limits.deadline_s));
+        let lost = LostLeaders::default();
         for _ in 0..SUBMIT_ATTEMPTS_MAX {
+            lost.check()?;
             let mut changes = membership.leader_changes();
             let Some(address) = self.leader_address() else { break };
             let connection = self.connect(address.clone());
@@ -84,7 +87,10 @@ impl QueryForwarder {
                 biased;
                 response = connection.submit(spec.clone(), client, Some(time_left.saturating_add(DEADLINE_GRACE))) => response,
                 // The Leader failed or was replaced. No rows were delivered yet, so it is safe to resubmit.
-                _ = changes.changed() => continue,
+                _ = changes.changed() => {
+                    lost.add(&address);
+                    continue;
+                }
             };
             match response {
                 Ok(mut handle) => {
