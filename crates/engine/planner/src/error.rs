@@ -2,6 +2,7 @@
 
 use datafusion::error::DataFusionError;
 use overlay_core::api::sql_state::{SqlError, SqlState};
+use overlay_scheduler::cancellation::CancelReason;
 use overlay_sql::error::translate;
 use overlay_sql::rejection::SqlRejection;
 
@@ -16,6 +17,8 @@ pub enum PlanError {
     /// Planning failed for a reason that the client cannot correct.
     #[error("planning failed: {0}")]
     Failed(String),
+    #[error("planning was interrupted: {0}")]
+    Interrupted(CancelReason),
 }
 
 impl PlanError {

@@ -35,8 +35,9 @@ use overlay_engine::execution::window_memory::with_window_reservation;
 use overlay_engine::message::ScanPath;
 use overlay_engine::storage::cache_metrics::CacheMetrics;
 use overlay_functions::string_reservations::FunctionMemory;
+use overlay_scheduler::cancellation::CancelReason;
 use overlay_sql::deterministic_order::with_deterministic_order;
-use overlay_sql::limits::bounded_rules::with_cancellation;
+use overlay_sql::limits::interruption::interruptible;
 use overlay_sql::out_of_line::clone_statement;
 use overlay_sql::output_types::in_time_zone;
 use overlay_sql::semantics::output_names;
@@ -239,7 +240,7 @@ impl Planner {
         query: &'a Query<'_>,
         selection: RowSelection,
     ) -> BoxFuture<'a, Result<QueryPlan, PlanError>> {
-        Box::pin(async move {
+        until_stopped(context, async move {
             let statement = query.parse(context, selection.dialect)?;
             let selection = without_huge_limit(selection);
             let needs_full_planner =
@@ -277,7 +278,7 @@ impl Planner {
         query: &'a Query<'_>,
         selection: RowSelection,
     ) -> BoxFuture<'a, Result<QueryPlan, PlanError>> {
-        Box::pin(async move {
+        until_stopped(context, async move {
             let statement = query.parse(context, selection.dialect)?;
             let selection = without_huge_limit(selection);
             let physical = self.plan_full(Purpose::Mesh, context, query, statement, selection).await?;
@@ -301,7 +302,7 @@ impl Planner {
         grant: MemoryGrant,
         files: Arc<dyn TempFileFactory>,
     ) -> BoxFuture<'a, Result<QueryPlan, PlanError>> {
-        Box::pin(async move {
+        until_stopped(context, async move {
             let mut statement = query.parse(context, selection.dialect)?;
             let selection = without_huge_limit(selection);
             if let Some(statement) = statement.as_mut().and_then(policy::query_of) {
@@ -473,14 +474,13 @@ impl Planner {
                 let logical = if selection.fixed_order { with_deterministic_order(logical)? } else { logical };
                 let logical = if is_for_mesh { mesh::checked_query(logical)? } else { logical };
                 let is_repeatable = is_repeatable(&logical);
-                let optimized = with_cancellation(&context.cancel_token, || {
-                    let Some(key) = key.filter(|key| is_cacheable(key, &logical, &views)) else {
-                        return optimize(&mut state, &logical);
-                    };
-                    let plan = optimize_without_time(&mut state, &logical)?;
-                    new_entry = Some((key, plan.clone()));
-                    if is_repeatable { Ok(plan) } else { statement_time::bind(plan, &state) }
-                });
+                let optimized = match key.filter(|key| is_cacheable(key, &logical, &views)) {
+                    Some(key) => optimize_without_time(&mut state, &logical).and_then(|plan| {
+                        new_entry = Some((key, plan.clone()));
+                        if is_repeatable { Ok(plan) } else { statement_time::bind(plan, &state) }
+                    }),
+                    None => optimize(&mut state, &logical),
+                };
                 let plan = optimized.map_err(|error| PlanError::in_statement(&error, text))?;
                 (BoundPlan { plan, is_repeatable }, Some(logical))
             }
@@ -587,6 +587,21 @@ impl Planner {
         state.mark_start_execution();
         Ok(state)
     }
+}
+
+/// Runs `planning` until the query is cancelled or reaches its deadline. It reads the clock itself, because the timer
+/// that cancels the query may be waiting for this thread.
+fn until_stopped<'a>(
+    context: &Arc<QueryContext>,
+    planning: impl Future<Output = Result<QueryPlan, PlanError>> + Send + 'a,
+) -> BoxFuture<'a, Result<QueryPlan, PlanError>> {
+    let context = Arc::clone(context);
+    let reason_to_stop = move || {
+        let is_overdue = (context.relay.clock)() >= context.deadline;
+        context.cancel_token.reason().or(is_overdue.then_some(CancelReason::Deadline))
+    };
+    let planning = interruptible(reason_to_stop, Box::pin(planning));
+    Box::pin(planning.map(|outcome| outcome.unwrap_or_else(|reason| Err(PlanError::Interrupted(reason)))))
 }
 
 /// Runs a shortcut of the planner. If it panics, the query is left to the full planner, which reports the error.

@@ -2,13 +2,16 @@
 //!
 //! sqlparser compiles its walk over hundreds of node types again for each visitor type and each closure. Here it sees
 //! only two visitors, one that reads and one that writes, which call the actual visitor as a trait object. The generic
-//! functions are private to this crate, because another crate would compile its own copy.
+//! functions are private to this crate, because another crate would compile its own copy. Each node is a
+//! [`checkpoint`].
 
 use std::ops::ControlFlow;
 
 use datafusion::sql::sqlparser::ast::{
     Expr, ObjectName, Query, Select, Statement, TableFactor, ValueWithSpan, Visit, VisitMut, Visitor, VisitorMut,
 };
+
+use crate::limits::interruption::checkpoint;
 
 /// Walks `node` with `visitor`, as [`Visit::visit`] does.
 pub(crate) fn visit<V: Visitor>(node: &impl Visit, visitor: &mut V) -> ControlFlow<V::Break> {
@@ -103,6 +106,7 @@ macro_rules! forward {
             type Break = ();
 
             $(fn $method(&mut self, node: $node) -> ControlFlow<()> {
+                checkpoint();
                 self.0.$method(node)
             })+
         }

@@ -1,9 +1,10 @@
 //! Finds the string literals that a statement compares a column with.
 
-use datafusion::sql::parser::{DFParser, Statement};
+use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{BinaryOperator, Expr, Value, ValueWithSpan};
 
 use crate::ast_walk;
+use crate::limits::{metered_parser, shape};
 
 /// Returns the literals in every `column = 'text'` and `column IN ('text', …)` of the statement. Returns nothing if
 /// `sql` does not parse.
@@ -14,7 +15,9 @@ pub fn strings_compared_with(column: &str, sql: &str) -> Vec<String> {
         _ => false,
     };
     let mut strings = Vec::new();
-    for statement in DFParser::parse_sql(sql).unwrap_or_default() {
+    let Ok(shape::Checked { tokens, operators }) = shape::check(sql) else { return strings };
+    for statement in shape::with_stack(operators, || metered_parser::parse_statements(sql, tokens)).unwrap_or_default()
+    {
         let Statement::Statement(statement) = statement else { continue };
         ast_walk::for_each_expr(&statement, |expr| {
             let operands: Vec<&Expr> = match expr {

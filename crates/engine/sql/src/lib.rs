@@ -24,8 +24,8 @@
 //! - [`compared_strings`] helps explain why a result is empty.
 //! - [`time_ranges`] lets filters on local dates prune partitions, and [`output_types`] labels results with the time
 //!   zone.
-//! - [`walk`] traverses plans and expressions, and [`ast_walk`] syntax trees. Like [`out_of_line`], they exist to
-//!   compile large generic code only once.
+//! - [`walk`] traverses plans and expressions, and [`ast_walk`] syntax trees. Like [`out_of_line`], they compile
+//!   large generic code only once. They also let planning stop at its deadline.
 //!
 //! Invariant: no code in this crate runs once per row of a table, so it needs little optimization. Functions and
 //! accumulators belong in [`overlay_functions`]. This crate knows nothing about scans or nodes.

@@ -16,7 +16,7 @@ use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan, Whitespace};
 use overlay_columnar::text::values::as_intervals;
 use overlay_core::quote;
 
-use crate::error::tokenize;
+use crate::limits::shape::tokenize_bounded;
 use crate::rejection::{SQL_BYTES_MAX, SqlRejection};
 
 /// The highest parameter number. Each parameter counts as an operator, so this equals the operator limit.
@@ -82,10 +82,7 @@ fn parameter_count(uses: &[ParameterUse]) -> usize {
 }
 
 fn find_parameters(sql: &str) -> Result<Vec<ParameterUse>, SqlRejection> {
-    if sql.len() > SQL_BYTES_MAX {
-        return Err(SqlRejection::TooLong(sql.len()));
-    }
-    let tokens = tokenize(sql)?;
+    let tokens = tokenize_bounded(sql)?;
     let mut uses = Vec::new();
     let mut unnumbered_count = 0;
     let mut spans = ByteOffsetCursor::new(sql);

@@ -1,8 +1,6 @@
 //! Validates SQL: only a single read-only statement that is small enough to parse and plan safely is accepted.
 //!
-//! - Before parsing, the length, operator count and nesting depth are limited, because only the input bounds the
-//!   parser's recursion. The parser then runs on a stack sized for the deepest possible nesting.
-//! - The parsed statement is limited by its size after expansion ([`crate::limits::expanded_size`]).
+//! - Its text, its parsing and its expansion are bounded by the [`crate::limits`].
 //! - The logical plan may use only nodes and functions on the [`allow_list`], and no call that is disproportionately
 //!   expensive.
 //!
@@ -17,18 +15,16 @@ use datafusion::logical_expr::{
     BinaryExpr, Cast, Expr, LogicalPlan, Operator, TryCast, WindowFrame, WindowFrameBound, WindowFrameUnits,
     WindowFunctionDefinition, lit,
 };
-use datafusion::sql::parser::{DFParserBuilder, Statement};
+use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast;
-use datafusion::sql::sqlparser::dialect::GenericDialect;
-use datafusion::sql::sqlparser::keywords::Keyword;
-use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan};
+use datafusion::sql::sqlparser::tokenizer::TokenWithSpan;
 use overlay_core::api::request::Dialect;
 use overlay_core::pinned_table::PinnedTable;
 
-use crate::error::{syntax_error_message, tokenize};
+use crate::error::tokenize;
 use crate::extension::SqlExtension;
-use crate::limits::{allow_list, expanded_size};
-use crate::rejection::{COLLECTED_ROWS_MAX, SQL_BYTES_MAX, SQL_NESTING_MAX, SQL_OPERATORS_MAX, SqlRejection};
+use crate::limits::{allow_list, computed_types, expanded_size, metered_parser, shape};
+use crate::rejection::{COLLECTED_ROWS_MAX, SQL_OPERATORS_MAX, SqlRejection};
 use crate::semantics::session_time::literal_str;
 use crate::syntax::with_queries::Hints;
 use crate::syntax::{asof_join, keywords, pivot, pivot_tokens, summarize, time_travel, unsupported};
@@ -36,59 +32,6 @@ use crate::upstream::aggregate_order::COLLECTING_AGGREGATES;
 use crate::upstream::in_lists::is_null;
 use crate::walk::{PlanWalk, Walk};
 use crate::{information_schema, postgres, statement};
-
-/// The parser's stack budget per operator or nesting level. Up to 40 KiB was measured in unoptimized builds.
-const STACK_BYTES_PER_OPERATOR: usize = 64 << 10;
-/// The parser's base stack budget.
-const BASE_STACK_BYTES: usize = 512 << 10;
-
-/// Keywords that do not count as operators, because they cannot nest without a counted keyword or a parenthesis.
-const PLAIN_KEYWORDS: [Keyword; 44] = [
-    Keyword::SELECT,
-    Keyword::FROM,
-    Keyword::WHERE,
-    Keyword::AS,
-    Keyword::ON,
-    Keyword::USING,
-    Keyword::GROUP,
-    Keyword::ORDER,
-    Keyword::BY,
-    Keyword::HAVING,
-    Keyword::LIMIT,
-    Keyword::OFFSET,
-    Keyword::ASC,
-    Keyword::DESC,
-    Keyword::NULLS,
-    Keyword::FIRST,
-    Keyword::LAST,
-    Keyword::THEN,
-    Keyword::ELSE,
-    Keyword::END,
-    Keyword::NULL,
-    Keyword::TRUE,
-    Keyword::FALSE,
-    Keyword::OVER,
-    Keyword::PARTITION,
-    Keyword::ROWS,
-    Keyword::RANGE,
-    Keyword::PRECEDING,
-    Keyword::FOLLOWING,
-    Keyword::UNBOUNDED,
-    Keyword::CURRENT,
-    Keyword::ROW,
-    Keyword::INNER,
-    Keyword::LEFT,
-    Keyword::RIGHT,
-    Keyword::FULL,
-    Keyword::OUTER,
-    Keyword::COUNT,
-    Keyword::SUM,
-    Keyword::AVG,
-    Keyword::MIN,
-    Keyword::MAX,
-    Keyword::PARAMETER,
-    Keyword::CATEGORY,
-];
 
 /// Parses the single query in `sql` and rewrites the syntax that the parser or planner would misinterpret.
 ///
@@ -99,12 +42,8 @@ pub fn parse(sql: &str, tables: &[PinnedTable]) -> Result<Statement, SqlRejectio
 
 /// Like [`parse`], in the given dialect.
 pub fn parse_as(dialect: Dialect, sql: &str, tables: &[PinnedTable]) -> Result<Statement, SqlRejection> {
-    if sql.len() > SQL_BYTES_MAX {
-        return Err(SqlRejection::TooLong(sql.len()));
-    }
-    let tokens = tokenize(sql)?;
-    let operators = count_operator_tokens(&tokens)?;
-    parse_with_stack(dialect, sql, tokens, tables, operators, Hints::default())
+    let shape::Checked { tokens, operators } = shape::check(sql)?;
+    shape::with_stack(operators, || parse_checked(dialect, sql, tokens, tables, Hints::default()))
 }
 
 /// Parses the query of a built-in view. It may exceed the limit on operators, because it grows only in width.
@@ -112,19 +51,7 @@ pub fn parse_as(dialect: Dialect, sql: &str, tables: &[PinnedTable]) -> Result<S
 /// Its `WITH` queries are `NOT MATERIALIZED` by default, so that the conditions of the view's reader reach each of them.
 pub fn parse_built_in(sql: &str) -> Result<Statement, SqlRejection> {
     let hints = Hints { default: Some(ast::CteAsMaterialized::NotMaterialized), ..Hints::default() };
-    parse_with_stack(Dialect::Overlay, sql, tokenize(sql)?, &[], SQL_OPERATORS_MAX, hints)
-}
-
-fn parse_with_stack(
-    dialect: Dialect,
-    sql: &str,
-    tokens: Vec<TokenWithSpan>,
-    tables: &[PinnedTable],
-    operators: usize,
-    hints: Hints,
-) -> Result<Statement, SqlRejection> {
-    let stack = BASE_STACK_BYTES + (operators + SQL_NESTING_MAX) * STACK_BYTES_PER_OPERATOR;
-    stacker::maybe_grow(stack, stack + BASE_STACK_BYTES, || parse_checked(dialect, sql, tokens, tables, hints))
+    shape::with_stack(SQL_OPERATORS_MAX, || parse_checked(Dialect::Overlay, sql, tokenize(sql)?, &[], hints))
 }
 
 fn parse_checked(
@@ -147,12 +74,7 @@ fn parse_checked(
         time_travel::rewrite_tokens(&mut tokens)?;
         asof_join::mark_tokens(&mut tokens);
         keywords::mark_names(&mut tokens);
-        DFParserBuilder::new(tokens)
-            .with_dialect(&GenericDialect {})
-            .with_recursion_limit(SQL_NESTING_MAX * 4)
-            .build()
-            .and_then(|mut parser| parser.parse_statements())
-            .map_err(|error| SqlRejection::Syntax(syntax_error_message(&error, sql)))
+        metered_parser::parse_statements(sql, tokens)
     };
     let mut statements = parse(sql, tokens)?;
     if let [Statement::Statement(statement)] = statements.make_contiguous()
@@ -176,7 +98,7 @@ fn parse_checked(
         if uses_catalog {
             postgres::rewrite_catalog_query(query, tables)?;
         }
-        expanded_size::check(query)?;
+        expanded_size::check(query, tables)?;
         statement::rewrite(query, tables)?;
     }
     Ok(statement)
@@ -189,44 +111,6 @@ pub fn query_of(statement: &mut Statement) -> Option<&mut ast::Statement> {
         Statement::Explain(explain) => query_of(&mut explain.statement),
         _ => None,
     }
-}
-
-/// Enforces the nesting and operator limits. Returns the number of operators.
-pub(crate) fn count_operators(sql: &str) -> Result<usize, SqlRejection> {
-    count_operator_tokens(&tokenize(sql)?)
-}
-
-fn count_operator_tokens(tokens: &[TokenWithSpan]) -> Result<usize, SqlRejection> {
-    let mut operators = 0usize;
-    let mut depth = 0usize;
-    for token in tokens {
-        match &token.token {
-            Token::LParen | Token::LBracket | Token::LBrace => {
-                depth += 1;
-                if depth > SQL_NESTING_MAX {
-                    return Err(SqlRejection::TooDeep);
-                }
-            }
-            Token::RParen | Token::RBracket | Token::RBrace => depth = depth.saturating_sub(1),
-            // Keywords that can nest or chain expressions and queries without a parenthesis.
-            Token::Word(word)
-                if word.keyword != Keyword::NoKeyword
-                    && word.quote_style.is_none()
-                    && !PLAIN_KEYWORDS.contains(&word.keyword) =>
-            {
-                operators += 1;
-            }
-            Token::Word(_)
-            | Token::Number(..)
-            | Token::SingleQuotedString(_)
-            | Token::Whitespace(_)
-            | Token::Comma
-            | Token::Period
-            | Token::SemiColon => {}
-            _ => operators += 1,
-        }
-    }
-    if operators > SQL_OPERATORS_MAX { Err(SqlRejection::TooManyOperators) } else { Ok(operators) }
 }
 
 fn check_statement(statement: &Statement) -> Result<(), SqlRejection> {
@@ -249,6 +133,7 @@ fn first_word(text: &str) -> String {
 
 /// Checks the logical plan, including subqueries, against the allow-list and the cost limits.
 pub fn check_plan(plan: &LogicalPlan, extension: &SqlExtension) -> Result<(), SqlRejection> {
+    computed_types::check(plan.schema())?;
     let mut rejection = None;
     let walked = plan.apply_deep(|node| {
         if !allow_list::is_node_allowed(node) {
@@ -413,8 +298,8 @@ pub fn has_fixed_size(data_type: &DataType) -> bool {
 
 #[cfg(test)]
 mod tests {
-
     use super::*;
+    use crate::rejection::SQL_BYTES_MAX;
 
     fn check(sql: &str, expected: &str) {
         let message = match parse(sql, &[]) {

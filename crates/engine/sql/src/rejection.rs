@@ -1,5 +1,7 @@
 //! The reasons for rejecting a SQL statement, and the limits that they refer to.
 
+use std::fmt;
+
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::api::sql_state::SqlState;
@@ -13,6 +15,12 @@ pub use overlay_core::api::request::SQL_BYTES_MAX;
 pub const SQL_OPERATORS_MAX: usize = 500;
 /// The maximum nesting depth of parentheses and brackets.
 pub const SQL_NESTING_MAX: usize = 32;
+/// The maximum number of items in a list, and of columns in a query: twice the columns of a table, which an `UPDATE`
+/// needs. Planning takes quadratic time in this number. PostgreSQL allows 1,664 columns.
+pub const LIST_ITEMS_MAX: usize = 2048;
+/// The maximum nesting depth of queries after WITH queries and views are inlined. The planner and the running plan
+/// recurse several times for each.
+pub const QUERY_DEPTH_MAX: u64 = 256;
 /// The maximum number of table references after every WITH query is inlined. Typical queries join only a few tables.
 pub const TABLES_MAX: u64 = 64;
 /// The maximum number of stored views that a statement reads, directly or through other views.
@@ -26,15 +34,48 @@ pub const COLLECTED_ROWS_MAX: u64 = 100;
 /// The maximum size of the SQL that a statement's PIVOT clauses may expand to: about a thousand columns.
 pub const PIVOT_BYTES_MAX: usize = SQL_BYTES_MAX;
 
+/// A place in the text of a statement. Both numbers count from 1.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Position {
+    pub line: u64,
+    pub column: u64,
+}
+
+impl fmt::Display for Position {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "line {}, column {}", self.line, self.column)
+    }
+}
+
 /// The reason a statement was rejected. Each message explains how to fix the statement.
 #[derive(Debug, thiserror::Error)]
 pub enum SqlRejection {
     #[error("statement is too long: {0} bytes exceeds the limit of {SQL_BYTES_MAX}")]
     TooLong(usize),
-    #[error("statement has more than {SQL_OPERATORS_MAX} operators; split it into smaller queries")]
-    TooManyOperators,
-    #[error("statement is nested deeper than {SQL_NESTING_MAX} levels; move inner parts into WITH queries")]
-    TooDeep,
+    #[error("statement has more than {SQL_OPERATORS_MAX} operators at {0}; split it into smaller queries")]
+    TooManyOperators(Position),
+    #[error("statement is nested deeper than {SQL_NESTING_MAX} levels at {0}; move inner parts into WITH queries")]
+    TooDeep(Position),
+    #[error("list has more than {LIST_ITEMS_MAX} items at {0}; remove some, or split the statement")]
+    ListTooLong(Position),
+    #[error(
+        "statement takes too many attempts to parse; check its innermost parts for a syntax error, or nest it less"
+    )]
+    TooAmbiguous,
+    #[error(
+        "a query has {0} columns after * is expanded; the limit is {LIST_ITEMS_MAX}, so name the columns to select"
+    )]
+    TooManyColumns(u64),
+    #[error(
+        "queries are nested {0} levels deep after WITH queries and views are inlined; the limit is {QUERY_DEPTH_MAX}, \
+         so store a part with CREATE TABLE AS"
+    )]
+    QueriesTooDeep(u64),
+    #[error(
+        "the type of column {0:?} has more than {SQL_NESTING_MAX} levels or {LIST_ITEMS_MAX} parts; use rows instead of \
+         nested values"
+    )]
+    TypeTooLarge(String),
     #[error("query contains no statement")]
     Empty,
     #[error("query contains {0} statements; send one at a time")]
@@ -165,6 +206,11 @@ impl SqlRejection {
             SqlRejection::ViewCycle(..) => SqlState::InvalidObjectDefinition,
             SqlRejection::LargeInteger(_) => SqlState::NumericValueOutOfRange,
             SqlRejection::InvalidEscape(_) => SqlState::InvalidEscapeSequence,
+            SqlRejection::ListTooLong(_)
+            | SqlRejection::TooAmbiguous
+            | SqlRejection::TooManyColumns(_)
+            | SqlRejection::QueriesTooDeep(_)
+            | SqlRejection::TypeTooLarge(_) => SqlState::ProgramLimitExceeded,
             _ => return None,
         })
     }

@@ -19,7 +19,7 @@ use overlay_core::plural::plural;
 use overlay_core::table::{ColumnDef, ColumnRole, TableDefinition};
 use overlay_core::view::ViewQuery;
 
-use crate::limits::expanded_size;
+use crate::limits::{expanded_size, shape};
 use crate::rejection::{SQL_BYTES_MAX, SQL_OPERATORS_MAX, SqlRejection, VIEWS_MAX};
 use crate::syntax::column_scope::normalize_ident;
 use crate::write::{checked_schema, stored_type};
@@ -109,7 +109,7 @@ struct Expansion<'a> {
     table_counts: BTreeMap<String, u64>,
     bytes: usize,
     operators: usize,
-    copies: u64,
+    totals: expanded_size::Totals,
 }
 
 impl Expansion<'_> {
@@ -121,7 +121,7 @@ impl Expansion<'_> {
         visible: &[PinnedTable],
     ) -> Result<u64, SqlRejection> {
         self.bytes += sql.len();
-        self.operators += policy::count_operators(sql)?;
+        self.operators += shape::check(sql)?.operators;
         if self.bytes > SQL_BYTES_MAX {
             return Err(SqlRejection::ViewsTooLarge(SQL_BYTES_MAX, "bytes"));
         }
@@ -131,7 +131,7 @@ impl Expansion<'_> {
         for view in referenced_views(statement, visible) {
             self.add_view(view)?;
         }
-        expanded_size::check_with_views(statement, &self.table_counts, &mut self.copies)
+        expanded_size::check_with_views(statement, self.tables, &self.table_counts, &mut self.totals)
     }
 
     /// Parses the query of the last view of the path, and adds it.

@@ -2,7 +2,7 @@
 //!
 //! The methods of `TreeNode` and `LogicalPlan` are generic over the closure, so each call compiles the match over all
 //! kinds of nodes again. These traits pass the closure by reference to one copy in this crate. They behave as the
-//! originals do. [`crate::ast_walk`] does the same for syntax trees.
+//! originals do, except that each node is a [`checkpoint`]. [`crate::ast_walk`] does the same for syntax trees.
 
 use std::sync::Arc;
 
@@ -11,6 +11,8 @@ use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
 use datafusion::logical_expr::{Expr, LogicalPlan};
 use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_plan::ExecutionPlan;
+
+use crate::limits::interruption::checkpoint;
 
 /// The methods of [`TreeNode`]. Import this trait instead.
 pub trait Walk: Sized {
@@ -75,7 +77,10 @@ macro_rules! compiled_once {
                 node: &$node,
                 $f: &mut dyn FnMut(&$part) -> Result<TreeNodeRecursion>,
             ) -> Result<TreeNodeRecursion> {
-                $walk(node, $f)
+                $walk(node, |part: &$part| {
+                    checkpoint();
+                    $f(part)
+                })
             }
             walk(self, &mut $f)
         }
@@ -87,7 +92,10 @@ macro_rules! compiled_once {
                 node: $node,
                 $($f: &mut dyn FnMut($part) -> Result<Transformed<$part>>),+
             ) -> Result<Transformed<$node>> {
-                $walk(node, $($f),+)
+                $walk(node, $(|part: $part| {
+                    checkpoint();
+                    $f(part)
+                }),+)
             }
             walk(self, $(&mut $f),+)
         }
@@ -106,7 +114,10 @@ macro_rules! impl_walk {
                     node: &'n $node,
                     f: &mut dyn FnMut(&'n $node) -> Result<TreeNodeRecursion>,
                 ) -> Result<TreeNodeRecursion> {
-                    TreeNode::apply(node, f)
+                    TreeNode::apply(node, |part| {
+                        checkpoint();
+                        f(part)
+                    })
                 }
                 walk(self, &mut f)
             }

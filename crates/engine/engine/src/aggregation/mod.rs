@@ -206,10 +206,15 @@ fn is_int_encodable(expr: &Arc<dyn PhysicalExpr>, table: &Schema) -> bool {
 
 /// Returns whether `expr` is small enough to be evaluated on a whole zone without yielding.
 pub fn has_few_nodes(expr: &Arc<dyn PhysicalExpr>) -> bool {
+    has_at_most(EXPRESSION_NODES_MAX, expr)
+}
+
+/// Returns whether `expr` has at most `nodes_max` nodes. Visits no more than that, however often its parts are shared.
+pub(crate) fn has_at_most(nodes_max: usize, expr: &Arc<dyn PhysicalExpr>) -> bool {
     let mut node_count = 0;
     let has_many = expr.exists(|_| {
         node_count += 1;
-        Ok(node_count > EXPRESSION_NODES_MAX)
+        Ok(node_count > nodes_max)
     });
     has_many.is_ok_and(|has_many| !has_many)
 }

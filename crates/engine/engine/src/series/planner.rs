@@ -26,9 +26,13 @@ use super::join::SeriesJoin;
 use super::sorted_gap_fill::GapFillExec;
 use super::window::SeriesWindow;
 use super::{SeriesExec, SeriesOperation};
+use crate::aggregation::has_at_most;
 use crate::execution::aggregate_stages::first_stage;
 use crate::execution::leaf::OverlayScanExec;
 use crate::execution::window_memory::window_functions;
+
+/// The most nodes of a column's expression over the input. A statement has at most 500 operators.
+const SUBSTITUTED_NODES_MAX: usize = 2048;
 
 /// The most rows of a window with arbitrary partition keys. Ten partitions then take about 0.1 s and 200 MB each.
 const FEW_ROWS_MAX: usize = 1 << 23;
@@ -230,8 +234,8 @@ impl Source {
                 let column = part.downcast_ref::<Column>().map(|column| &below.input.columns[column.index()]);
                 Ok(column.cloned().map_or(Transformed::no(part), Transformed::yes))
             });
-            // Substitution can repeat an expression.
-            rewritten.data().ok().filter(|expr| !is_volatile(expr))
+            // Substitution can repeat an expression, and so double its size in each projection.
+            rewritten.data().ok().filter(|expr| has_at_most(SUBSTITUTED_NODES_MAX, expr) && !is_volatile(expr))
         };
         let columns = projection.expr().iter().map(|column| substitute(Arc::clone(&column.expr)));
         let input = SeriesInput { columns: columns.collect::<Option<_>>()?, ..Source::new(plan).input };

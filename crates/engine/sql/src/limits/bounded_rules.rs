@@ -1,30 +1,28 @@
-//! Wraps the optimizer rules to apply their guards, to limit plan growth and to support cancellation.
+//! Wraps the optimizer rules to apply their guards and to limit plan growth.
 //!
 //! When DataFusion pushes a condition below a projection, it inlines the definition of each column. If each subquery in
 //! a chain references a column of the previous one twice, a condition of a few bytes grows to gigabytes, without memory
-//! accounting or a way to stop it. The output of each rule is therefore measured before the next rule runs, and a
-//! cancelled query is abandoned between rules.
+//! accounting or a way to stop it. The output of each rule is therefore measured before the next rule runs. One step can
+//! multiply two large expressions, which [`is_too_large_to_inline`] foresees.
 
-use std::cell::RefCell;
 use std::sync::Arc;
 
+use datafusion::common::Result;
 use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
-use datafusion::common::{Result, plan_err};
 use datafusion::logical_expr::{Expr, LogicalPlan};
 use datafusion::optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule};
 use overlay_functions::sql_err;
-use overlay_scheduler::cancellation::CancelToken;
 
+use super::interruption::checkpoint;
 use crate::walk::{PlanWalk, Walk};
 
 /// The maximum number of column references in the expressions of one plan node, not counting bare columns. An accepted
 /// statement has a few hundred in total.
 const COLUMN_REFERENCES_MAX: usize = 2000;
-
-thread_local! {
-    /// The cancellation token of the query that this thread is optimizing.
-    static CANCEL_TOKEN: RefCell<Option<CancelToken>> = const { RefCell::new(None) };
-}
+/// The number of column references up to which inlining is always allowed.
+const FEW_REFERENCES: usize = 4;
+/// The most expression nodes that inlining may create in one step: about 30 MB.
+const INLINED_NODES_MAX: usize = 250_000;
 
 /// A logical optimizer rule.
 pub type LogicalRule = Arc<dyn OptimizerRule + Send + Sync>;
@@ -54,17 +52,25 @@ pub fn bounded(rule: LogicalRule, guard: Guard) -> LogicalRule {
     Arc::new(BoundedRule { rule, guard })
 }
 
-/// Runs `optimize` on this thread. The bounded rules fail once `cancel_token` is cancelled.
-pub fn with_cancellation<T>(cancel_token: &CancelToken, optimize: impl FnOnce() -> T) -> T {
-    struct ClearTokenOnDrop;
-    impl Drop for ClearTokenOnDrop {
-        fn drop(&mut self) {
-            CANCEL_TOKEN.set(None);
-        }
-    }
-    CANCEL_TOKEN.set(Some(cancel_token.clone()));
-    let _guard = ClearTokenOnDrop;
-    optimize()
+/// Returns whether replacing the columns in `users` by some of the `definitions` could create too many nodes.
+pub(crate) fn is_too_large_to_inline<'a>(users: impl IntoIterator<Item = &'a Expr>, definitions: &[Expr]) -> bool {
+    let is_column = |part: &Expr| usize::from(matches!(part, Expr::Column(_)));
+    let references: usize = users.into_iter().map(|user| sum_over_nodes(user, is_column)).sum();
+    let nodes = |part: &Expr| match part {
+        Expr::Literal(value, _) => 1 + value.size() / size_of::<Expr>(),
+        _ => 1,
+    };
+    references > FEW_REFERENCES
+        && definitions.iter().any(|definition| sum_over_nodes(definition, nodes) > INLINED_NODES_MAX / references)
+}
+
+fn sum_over_nodes(expr: &Expr, weight: impl Fn(&Expr) -> usize) -> usize {
+    let mut sum = 0;
+    let walked = expr.apply(|part| {
+        sum += weight(part);
+        Ok(TreeNodeRecursion::Continue)
+    });
+    walked.map_or(INLINED_NODES_MAX, |_| sum)
 }
 
 #[derive(Debug)]
@@ -83,10 +89,7 @@ impl OptimizerRule for BoundedRule {
     }
 
     fn rewrite(&self, plan: LogicalPlan, config: &dyn OptimizerConfig) -> Result<Transformed<LogicalPlan>> {
-        let reason = CANCEL_TOKEN.with_borrow(|token| token.as_ref().and_then(CancelToken::reason));
-        if let Some(reason) = reason {
-            return plan_err!("planning was interrupted: {reason}");
-        }
+        checkpoint();
         let rewritten = (self.guard)(plan, Rule { inner: self.rule.as_ref(), config })?;
         // A pushed-down expression ends up in a new child node, so check the inputs too.
         let mut nodes = std::iter::once(&rewritten.data).chain(rewritten.data.inputs());

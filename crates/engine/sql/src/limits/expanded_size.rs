@@ -1,112 +1,175 @@
 //! Limits the size of a statement after expansion.
 //!
 //! A WITH query that is referenced twice is planned twice, and nesting multiplies the copies, so a statement of one
-//! kilobyte can expand beyond the available memory. CUBE groups by every subset of its columns, and several CUBEs
-//! multiply. Both are counted on the syntax tree before planning.
+//! kilobyte can expand beyond the available memory. The same holds for `*` ([`super::columns`]), for aliases and named
+//! windows ([`super::references`]), and for the operands of some expressions. CUBE groups by every subset of its columns,
+//! and several CUBEs multiply. All are counted on the syntax tree before planning.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::ControlFlow;
 
-use datafusion::sql::sqlparser::ast::{Expr, GroupByExpr, Ident, ObjectName, Query, Select, Statement, Visitor};
+use datafusion::sql::sqlparser::ast::{
+    Expr, GroupByExpr, ObjectName, Query, Select, Statement, Value, ValueWithSpan, Visitor,
+};
+use overlay_core::pinned_table::PinnedTable;
 
+use super::columns::ColumnCounter;
+use super::references::References;
 use crate::ast_walk;
-use crate::rejection::{GROUPINGS_MAX, SqlRejection, TABLES_MAX};
+use crate::rejection::{GROUPINGS_MAX, QUERY_DEPTH_MAX, SqlRejection, TABLES_MAX};
 use crate::syntax::column_scope::normalize_ident;
 use crate::syntax::{call_forms, quantified, row_values};
 
 /// The maximum number of expression copies that the planner may create. Each nested BETWEEN doubles its operand.
 const COPIES_MAX: u64 = 20_000;
+/// A string counts as one more expression for this many bytes.
+const STRING_BYTES_PER_EXPRESSION: u64 = 1024;
+/// The number of columns that is assumed for a built-in view or a file, whose schema is not known yet.
+const UNKNOWN_COLUMNS: u64 = 32;
+
+/// The measures that add up over a statement and the views that it reads.
+#[derive(Debug, Default)]
+pub struct Totals {
+    /// The number of expression copies, not counting the originals.
+    copies: u64,
+    depth: u64,
+}
 
 /// Rejects a statement whose expansion exceeds a limit.
-pub fn check(statement: &Statement) -> Result<(), SqlRejection> {
-    check_with_views(statement, &BTreeMap::new(), &mut 0).map(drop)
+pub fn check(statement: &Statement, tables: &[PinnedTable]) -> Result<(), SqlRejection> {
+    check_with_views(statement, tables, &BTreeMap::new(), &mut Totals::default()).map(drop)
 }
 
-/// Like [`check`], for a statement that reads views. `view_tables` has the number of tables that each expands to, and
-/// `copies` the expression copies so far, to which the statement's are added. Returns its own number of tables.
+/// Like [`check`], for a statement that reads views. `view_tables` has the number of tables that each expands to. Adds
+/// the statement to `totals`, and returns its own number of tables.
 pub fn check_with_views(
     statement: &Statement,
+    tables: &[PinnedTable],
     view_tables: &BTreeMap<String, u64>,
-    copies: &mut u64,
+    totals: &mut Totals,
 ) -> Result<u64, SqlRejection> {
-    let mut counter = ExpansionCounter { view_tables: view_tables.clone(), copies: *copies, ..Default::default() };
+    let mut counter = ExpansionCounter {
+        scopes: Scopes { tables, view_tables, queries: Vec::new() },
+        last: QuerySize::default(),
+        columns: ColumnCounter::default(),
+        references: References::default(),
+        multiplicities: Vec::new(),
+        totals,
+    };
     ast_walk::visit(statement, &mut counter).break_value().map_or(Ok(()), Err)?;
-    *copies = counter.copies;
-    Ok(counter.tables)
+    counter.totals.depth += counter.last.depth;
+    Ok(counter.last.tables)
 }
 
-#[derive(Default)]
-struct ExpansionCounter {
-    view_tables: BTreeMap<String, u64>,
-    /// The number of tables of the query that ended last, which is finally the outermost.
-    tables: u64,
-    /// The enclosing queries, outermost first.
-    queries: Vec<QueryTableCounts>,
+struct ExpansionCounter<'a> {
+    scopes: Scopes<'a>,
+    /// The size of the query that ended last, which is finally the outermost.
+    last: QuerySize,
+    columns: ColumnCounter,
+    references: References,
     /// The number of times that each enclosing expression is duplicated, outermost first.
     multiplicities: Vec<u64>,
-    /// The total number of expression copies, not counting the originals.
-    copies: u64,
+    totals: &'a mut Totals,
 }
 
-/// The table counts of one query.
+/// The size of a query after its WITH queries are inlined.
+#[derive(Default, Clone, Copy)]
+struct QuerySize {
+    tables: u64,
+    /// The number of levels of queries.
+    depth: u64,
+    columns: u64,
+}
+
+/// The tables that a name can refer to.
+struct Scopes<'a> {
+    tables: &'a [PinnedTable],
+    view_tables: &'a BTreeMap<String, u64>,
+    /// The enclosing queries, outermost first.
+    queries: Vec<OpenQuery>,
+}
+
 #[derive(Default)]
-struct QueryTableCounts {
+struct OpenQuery {
     /// The names of its WITH queries that have not been visited yet. They are visited before its other subqueries.
     pending_ctes: VecDeque<String>,
-    /// The number of tables that each of its WITH queries reads.
-    cte_tables: BTreeMap<String, u64>,
-    tables: u64,
+    ctes: BTreeMap<String, QuerySize>,
+    /// The tables and the greatest depth of its inputs so far.
+    inputs: QuerySize,
 }
 
-/// Normalizes a name, ignoring quotes and case. This can overestimate the size but never underestimates it.
-fn folded_name(name: &Ident) -> String {
-    name.value.to_lowercase()
-}
+impl Scopes<'_> {
+    /// Returns the size that a reference to `name` expands to.
+    fn size_of(&self, name: &ObjectName) -> QuerySize {
+        let parts: Vec<String> = name.0.iter().filter_map(|part| part.as_ident()).map(normalize_ident).collect();
+        // The planner looks up WITH queries by the whole name, with its periods.
+        let whole_name = parts.join(".");
+        let cte = self.queries.iter().rev().find_map(|query| query.ctes.get(&whole_name)).copied();
+        let name = parts.last().map_or("", String::as_str);
+        let size = cte.unwrap_or_else(|| {
+            let table = self.tables.iter().find(|table| *table.name == *name);
+            let columns = table.map_or(UNKNOWN_COLUMNS, |table| table.schema.columns.len() as u64);
+            QuerySize { tables: 1, depth: 0, columns }
+        });
+        QuerySize { tables: size.tables.max(self.view_tables.get(name).copied().unwrap_or(0)), ..size }
+    }
 
-impl ExpansionCounter {
-    /// Returns the number of tables that a reference to `name` expands to.
-    fn table_count(&self, name: &ObjectName) -> u64 {
-        let view = name.0.last().and_then(|name| self.view_tables.get(&normalize_ident(name.as_ident()?)));
-        let name = match name.0.as_slice() {
-            [name] => name.as_ident().map(folded_name),
-            _ => None,
-        };
-        let lookup = |name: String| self.queries.iter().rev().find_map(|query| query.cte_tables.get(&name)).copied();
-        name.and_then(lookup).max(view.copied()).unwrap_or(1)
+    fn add_input(&mut self, input: QuerySize) {
+        if let Some(OpenQuery { inputs, .. }) = self.queries.last_mut() {
+            inputs.tables = inputs.tables.saturating_add(input.tables);
+            inputs.depth = inputs.depth.max(input.depth);
+        }
     }
 }
 
-impl Visitor for ExpansionCounter {
+impl ExpansionCounter<'_> {
+    /// Returns the size of the innermost query, whose parts have all been visited.
+    fn close_query(&mut self, query: &Query) -> Result<QuerySize, SqlRejection> {
+        let columns = self.columns.count(query, &|name| self.scopes.size_of(name).columns)?;
+        let inputs = self.scopes.queries.pop().unwrap_or_default().inputs;
+        // A query without tables is still planned once per reference, so it counts as one.
+        let size = QuerySize { tables: inputs.tables.max(1), depth: inputs.depth + 1, columns };
+        if size.tables > TABLES_MAX {
+            return Err(SqlRejection::TooManyTables(size.tables));
+        }
+        if self.totals.depth + size.depth > QUERY_DEPTH_MAX {
+            return Err(SqlRejection::QueriesTooDeep(self.totals.depth + size.depth));
+        }
+        Ok(size)
+    }
+}
+
+impl Visitor for ExpansionCounter<'_> {
     type Break = SqlRejection;
 
     fn pre_visit_query(&mut self, query: &Query) -> ControlFlow<SqlRejection> {
         let with = query.with.iter().flat_map(|with| &with.cte_tables);
-        let pending_ctes = with.map(|table| folded_name(&table.alias.name)).collect();
-        self.queries.push(QueryTableCounts { pending_ctes, ..QueryTableCounts::default() });
+        let pending_ctes = with.map(|table| normalize_ident(&table.alias.name)).collect();
+        self.scopes.queries.push(OpenQuery { pending_ctes, ..OpenQuery::default() });
+        self.references.add(query);
         ControlFlow::Continue(())
     }
 
-    fn post_visit_query(&mut self, _: &Query) -> ControlFlow<SqlRejection> {
-        // A query without tables is still planned once per reference, so it counts as one.
-        let tables = self.queries.pop().map_or(0, |query| query.tables).max(1);
-        if tables > TABLES_MAX {
-            return ControlFlow::Break(SqlRejection::TooManyTables(tables));
-        }
-        self.tables = tables;
-        if let Some(outer) = self.queries.last_mut() {
-            match outer.pending_ctes.pop_front() {
-                Some(name) => drop(outer.cte_tables.insert(name, tables)),
-                None => outer.tables = outer.tables.saturating_add(tables),
-            }
+    fn post_visit_query(&mut self, query: &Query) -> ControlFlow<SqlRejection> {
+        self.last = match self.close_query(query) {
+            Ok(size) => size,
+            Err(rejection) => return ControlFlow::Break(rejection),
+        };
+        if let Some(outer) = self.scopes.queries.last_mut()
+            && let Some(name) = outer.pending_ctes.pop_front()
+        {
+            outer.ctes.insert(name, self.last);
+        } else {
+            self.scopes.add_input(self.last);
         }
         ControlFlow::Continue(())
     }
 
     fn pre_visit_expr(&mut self, expr: &Expr) -> ControlFlow<SqlRejection> {
-        let multiplicity = self.multiplicities.last().copied().unwrap_or(1);
-        self.copies = self.copies.saturating_add(multiplicity - 1);
+        let multiplicity = self.multiplicities.last().unwrap_or(&1).saturating_mul(self.references.factor(expr));
+        self.totals.copies = self.totals.copies.saturating_add((multiplicity - 1).saturating_mul(weight(expr)));
         self.multiplicities.push(multiplicity.saturating_mul(duplication_factor(expr)));
-        match self.copies {
+        match self.totals.copies {
             copies if copies > COPIES_MAX => ControlFlow::Break(SqlRejection::TooManyCopies(copies)),
             _ => ControlFlow::Continue(()),
         }
@@ -118,10 +181,7 @@ impl Visitor for ExpansionCounter {
     }
 
     fn pre_visit_relation(&mut self, name: &ObjectName) -> ControlFlow<SqlRejection> {
-        let tables = self.table_count(name);
-        if let Some(query) = self.queries.last_mut() {
-            query.tables = query.tables.saturating_add(tables);
-        }
+        self.scopes.add_input(self.scopes.size_of(name));
         ControlFlow::Continue(())
     }
 
@@ -134,8 +194,18 @@ impl Visitor for ExpansionCounter {
     }
 }
 
+/// Returns the number of expressions that one copy of `expr` counts as, without its operands.
+fn weight(expr: &Expr) -> u64 {
+    match expr {
+        Expr::Value(ValueWithSpan { value: Value::SingleQuotedString(text), .. }) => {
+            1 + text.len() as u64 / STRING_BYTES_PER_EXPRESSION
+        }
+        _ => 1,
+    }
+}
+
 /// Returns the maximum number of times that the planner duplicates the operands of `expr`.
-fn duplication_factor(expr: &Expr) -> u64 {
+pub(super) fn duplication_factor(expr: &Expr) -> u64 {
     match expr {
         // `x >= a AND x <= b`, and `CASE WHEN x IS NOT NULL THEN x …`.
         Expr::Between { .. } => 2,
@@ -164,5 +234,55 @@ fn grouping_sets_of_key(key: &Expr) -> u64 {
         Expr::Rollup(columns) => columns.len() as u64 + 1,
         Expr::GroupingSets(sets) => sets.iter().map(|set| grouping_set_count(set)).fold(0, u64::saturating_add),
         _ => 1,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::policy::parse;
+    use crate::rejection::LIST_ITEMS_MAX;
+
+    /// Returns a query of `levels` levels, each of which selects `items` from the one below.
+    fn chain(levels: u64, items: &str) -> String {
+        let steps = (1..levels - 1).map(|level| format!(", c{level} AS (SELECT {items} FROM c{})", level - 1));
+        format!("WITH c0 AS (SELECT 1 n){} SELECT {items} FROM c{}", steps.collect::<String>(), levels - 2)
+    }
+
+    #[test]
+    fn limits_depth_of_with_queries() {
+        assert!(parse(&chain(QUERY_DEPTH_MAX, "n"), &[]).is_ok());
+        assert!(matches!(parse(&chain(QUERY_DEPTH_MAX + 1, "n"), &[]), Err(SqlRejection::QueriesTooDeep(257))));
+    }
+
+    #[test]
+    fn limits_columns_that_wildcards_expand_to() {
+        let widest = chain(u64::from(LIST_ITEMS_MAX.ilog2()) + 1, "*, *");
+        assert!(parse(&widest, &[]).is_ok());
+        let wider = parse(&format!("SELECT a.*, 1 FROM ({widest}) a, t"), &[]);
+        assert!(matches!(wider, Err(SqlRejection::TooManyColumns(2049))));
+    }
+
+    #[test]
+    fn counts_each_reference_to_an_alias_or_a_window() {
+        let large = format!("n IN ({})", vec!["1"; 10_000].join(","));
+        for (form, reference) in [
+            ("SELECT @ AS b FROM t GROUP BY #", "b"),
+            ("SELECT @ FROM t GROUP BY #", "1"),
+            ("SELECT @ AS b FROM t GROUP BY n ORDER BY concat(#)", "b"),
+            ("SELECT # FROM t WINDOW w AS (ORDER BY @)", "rank() OVER w"),
+            ("SELECT # FROM t WINDOW v AS (ORDER BY @), w AS (v)", "rank() OVER (w)"),
+        ] {
+            let with =
+                |count: usize| parse(&form.replace('@', &large).replace('#', &vec![reference; count].join(",")), &[]);
+            assert!(with(3).is_ok(), "{form}");
+            assert!(matches!(with(10), Err(SqlRejection::TooManyCopies(_))), "{form}");
+        }
+    }
+
+    #[test]
+    fn rejects_window_that_uses_itself() {
+        let parsed = parse("SELECT rank() OVER w FROM t WINDOW w AS (ORDER BY rank() OVER w)", &[]);
+        assert!(matches!(parsed, Err(SqlRejection::Unsupported { .. })));
     }
 }

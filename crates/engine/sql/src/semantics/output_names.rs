@@ -67,6 +67,7 @@ impl RelationPlanner for UniqueSubqueryColumns {
         };
         // DataFusion has already handled LATERAL. Setting it here only stops the recursion.
         let mut plan = context.plan(TableFactor::Derived { lateral: true, subquery, alias: None, sample: None })?;
+        crate::limits::computed_types::check_relation(&plan)?;
         if let Some(names) = unique_names(plan.schema().fields()) {
             let columns = plan.schema().columns().into_iter().zip(names).map(|(column, name)| {
                 let is_same = column.name == name;

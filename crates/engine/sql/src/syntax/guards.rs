@@ -5,25 +5,22 @@ use std::convert::Infallible;
 use std::ops::ControlFlow;
 
 use datafusion::sql::sqlparser::ast::{BinaryOperator, CastKind, Expr, UnaryOperator, Value, VisitorMut};
-use datafusion::sql::sqlparser::dialect::GenericDialect;
-use datafusion::sql::sqlparser::parser::Parser;
-use datafusion::sql::sqlparser::tokenizer::Token;
 
 use super::function_call::{arguments, call, name_of};
 use crate::ast_walk;
+use crate::limits::{metered_parser, shape};
 use crate::upstream::precedence::regroup_operators;
 
 /// Guards the divisions, casts, square roots and negative constant powers in the expression `sql`. Returns `None` if it
 /// is malformed or needs no guard, which is also true of the result.
 pub fn guard_expression(sql: &str) -> Option<String> {
-    let mut parser = Parser::new(&GenericDialect {}).try_with_sql(sql).ok()?;
-    let mut expr = parser.parse_expr().ok()?;
-    if parser.peek_token().token != Token::EOF {
-        return None;
-    }
-    let mut guards = Guards { has_changed: false };
-    let _ = ast_walk::visit_mut(&mut expr, &mut guards);
-    guards.has_changed.then(|| expr.to_string())
+    let shape::Checked { tokens, operators } = shape::check(sql).ok()?;
+    shape::with_stack(operators, || {
+        let mut expr = metered_parser::parse_expression(tokens)?;
+        let mut guards = Guards { has_changed: false };
+        let _ = ast_walk::visit_mut(&mut expr, &mut guards);
+        guards.has_changed.then(|| expr.to_string())
+    })
 }
 
 struct Guards {

@@ -19,6 +19,7 @@ use datafusion::logical_expr::{
 
 use super::asof_join;
 use crate::analysis::map_named_expressions;
+use crate::limits::bounded_rules::is_too_large_to_inline;
 use crate::walk::{Walk, any_expr};
 
 /// Lowers the subqueries of one node, whose inputs have been lowered.
@@ -193,6 +194,9 @@ impl Selection {
         let [input] = plan.inputs()[..] else { return Ok(None) };
         let Some(mut selection) = Selection::from_plan(input, id)? else { return Ok(None) };
         let below = selection.values.clone();
+        if is_too_large_to_inline(&plan.expressions(), &below) {
+            return Ok(None);
+        }
         let inlined = |expr: &Expr| {
             let replaced = expr.clone().unalias_nested().data.transform_up(|part| match &part {
                 Expr::Column(column) => Ok(Transformed::yes(below[input.schema().index_of_column(column)?].clone())),

@@ -62,7 +62,7 @@ fn column_names(expr: &Expr) -> Result<Vec<String>, SqlRejection> {
     };
     // The conditions on the values form a chain, into which the planner recurses.
     if items.len() > crate::rejection::SQL_NESTING_MAX {
-        return Err(SqlRejection::TooDeep);
+        return Err(SqlRejection::unsupported("UNPIVOT into more than 32 value columns", "use UNION ALL"));
     }
     let mut names = Vec::new();
     for item in items {

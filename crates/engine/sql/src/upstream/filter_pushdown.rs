@@ -4,13 +4,14 @@
 //!   max(aqi)` would return one row instead of none.
 //! - A cast has the name of its column, so a condition on `x` would pass a window that is partitioned by `x::int`.
 //! - A condition without columns passes any custom node, but gap filling can return rows for empty input.
+//! - A condition receives a copy of a column's definition for each reference, however large that is.
 
 use datafusion::common::Result;
 use datafusion::common::tree_node::Transformed;
 use datafusion::logical_expr::utils::split_conjunction;
 use datafusion::logical_expr::{Aggregate, Expr, LogicalPlan};
 
-use crate::limits::bounded_rules::Rule;
+use crate::limits::bounded_rules::{Rule, is_too_large_to_inline};
 use crate::syntax::asof_join::has_subquery;
 use crate::walk::any_expr;
 
@@ -28,7 +29,10 @@ pub fn guard(plan: LogicalPlan, rule: Rule) -> Result<Transformed<LogicalPlan>> 
         !matches!(key, Expr::Column(_)) && columns.any(|column| column.flat_name() == key.schema_name().to_string())
     };
     let must_stay = match input {
-        LogicalPlan::Aggregate(aggregate) => has_grand_total(aggregate),
+        LogicalPlan::Projection(projection) => is_too_large_to_inline(conditions.iter().copied(), &projection.expr),
+        LogicalPlan::Aggregate(aggregate) => {
+            has_grand_total(aggregate) || is_too_large_to_inline(conditions.iter().copied(), &aggregate.group_expr)
+        }
         LogicalPlan::Window(_) => any_expr(
             input,
             |expr| matches!(expr, Expr::WindowFunction(call) if call.params.partition_by.iter().any(resembles_column)),

@@ -45,6 +45,13 @@ fn rewrite_body(body: &mut SetExpr) -> Result<WindowDefinitions, SqlRejection> {
                         name.value
                     )));
                 }
+                // A definition that uses itself would be inlined without end.
+                if ast_walk::any_expr(&window, uses_named_window) {
+                    return Err(SqlRejection::unsupported(
+                        "a window function in the definition of a window",
+                        "compute it in a subquery",
+                    ));
+                }
                 let window = match window {
                     NamedWindowExpr::NamedWindow(other) => windows.find(&other)?.clone(),
                     NamedWindowExpr::WindowSpec(window) => windows.resolve(window)?,

@@ -15,6 +15,7 @@ use datafusion::logical_expr::{Distinct, LogicalPlan};
 use datafusion::sql::sqlparser::ast::TableFactor;
 
 use crate::limits::bounded_rules::Rule;
+use crate::limits::computed_types;
 use crate::walk::{PlanWalk, Walk, any_node};
 
 /// Guards the rule that removes unused columns, including keys of GROUP BY.
@@ -63,7 +64,9 @@ impl RelationPlanner for TablesWithoutKeys {
             TableFactor::Table { with_ordinality, .. } if !*with_ordinality => *with_ordinality = true,
             _ => return Ok(RelationPlanning::Original(Box::new(table))),
         }
-        Ok(RelationPlanning::Planned(Box::new(PlannedRelation::new(forget(context.plan(table)?)?, None))))
+        let plan = context.plan(table)?;
+        computed_types::check_relation(&plan)?;
+        Ok(RelationPlanning::Planned(Box::new(PlannedRelation::new(forget(plan)?, None))))
     }
 }
 

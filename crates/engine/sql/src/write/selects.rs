@@ -10,7 +10,7 @@ use overlay_core::quote::identifier;
 use overlay_core::table::ColumnDef;
 
 use super::{DEFAULT, Selection, ValuesRow};
-use crate::policy::count_operators;
+use crate::limits::shape;
 use crate::rejection::{SQL_BYTES_MAX, SQL_OPERATORS_MAX};
 
 /// The operators that a cast adds: the keyword and the type.
@@ -28,7 +28,7 @@ pub fn null_casts(type_names: &[&str]) -> String {
 /// a single row is not. The columns after those of a row get their defaults. `enclose` turns a `VALUES` list into its
 /// query.
 pub fn values_queries(rows: &[ValuesRow], columns: &[&ColumnDef], enclose: impl Fn(&str) -> String) -> Vec<String> {
-    let count = |sql: &str| count_operators(sql).unwrap_or(SQL_OPERATORS_MAX);
+    let count = |sql: &str| shape::check(sql).map_or(SQL_OPERATORS_MAX, |checked| checked.operators);
     let enclosure = enclose("");
     let operators_max = SQL_OPERATORS_MAX.saturating_sub(count(&enclosure));
     let bytes_max = SQL_BYTES_MAX.saturating_sub(enclosure.len()) / 2;

@@ -4,9 +4,10 @@ use std::ops::Range;
 
 use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan};
 
-use crate::error::{tokenize, unexpected_token};
+use crate::error::unexpected_token;
+use crate::limits::shape::tokenize_bounded;
 use crate::parameters::ByteOffsetCursor;
-use crate::rejection::{SQL_BYTES_MAX, SqlRejection};
+use crate::rejection::SqlRejection;
 use crate::syntax::column_scope::normalize_ident;
 
 pub type Result<T> = std::result::Result<T, SqlRejection>;
@@ -21,10 +22,7 @@ pub struct Tokens<'a> {
 
 impl<'a> Tokens<'a> {
     pub fn new(sql: &'a str) -> Result<Tokens<'a>> {
-        if sql.len() > SQL_BYTES_MAX {
-            return Err(SqlRejection::TooLong(sql.len()));
-        }
-        let mut all = tokenize(sql)?;
+        let mut all = tokenize_bounded(sql)?;
         all.retain(|token| !matches!(token.token, Token::Whitespace(_)));
         let statements: Vec<_> =
             all.split(|token| token.token == Token::SemiColon).filter(|tokens| !tokens.is_empty()).collect();

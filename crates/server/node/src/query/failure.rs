@@ -6,6 +6,7 @@ use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::{FailureKind, Reason};
 use overlay_engine::exchange::leaf_reader::ReadError;
 use overlay_planner::session::PlanError;
+use overlay_scheduler::cancellation::CancelReason;
 use overlay_sql::error::{find_cause, translate};
 
 /// Converts a planning error.
@@ -14,6 +15,8 @@ pub(crate) fn plan_failure(error: PlanError, me: &NodeId) -> Failure {
         PlanError::Invalid(error) => error.into_failure(Reason::InvalidQuery),
         PlanError::Rejected(rejection) => rejection.to_failure(),
         PlanError::Failed(message) => Failure::new(Reason::Plan, message),
+        PlanError::Interrupted(CancelReason::Deadline) => deadline_failure(me),
+        PlanError::Interrupted(CancelReason::Cancelled) => Failure::new(Reason::Cancelled, "the query was cancelled"),
     }
     .with_node(me)
 }
