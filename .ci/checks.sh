@@ -134,13 +134,15 @@ slow_checks() {
     # The checks of SQL come first, because new seeds fail them most often.
     # They also require a share of conclusive statements, which smaller batches could miss by chance.
     ## Compares generated statements on six nodes with PostgreSQL and DuckDB.
-    slow sql-fuzzer 240 with_oracles with OVERLAY_STATEMENTS=0..500 seeded OVERLAY_SEED 1 long_tests 2 results_match_postgresql_and_duckdb
+    slow sql-fuzzer 210 with_oracles with OVERLAY_STATEMENTS=0..500 seeded OVERLAY_SEED 1 long_tests 2 results_match_postgresql_and_duckdb
     ## Compares generated statements about gaps, `first`, `last` and the nearest row with PostgreSQL.
     slow sql-time-series 90 with_oracles with OVERLAY_STATEMENTS=0..200 seeded OVERLAY_SEED 1 long_tests 1 time_series_match_postgresql
     ## Compares generated statements with DuckDB, unoptimised plans, equivalent statements, one node and the mesh.
     slow sql-equivalences 210 with_oracles with OVERLAY_STATEMENTS=0..200 seeded OVERLAY_SEED 1 long_tests 3 ten_thousand
     ## Compares the fast paths with DataFusion's operators on random schemas and extreme values.
     slow fast-paths 60 seeded OVERLAY_SEEDS 30 long_tests 1 fast_paths_match
+    ## Sends deep and wide forms of every construct, and fails if a node ends or exceeds a cap on memory or CPU time.
+    slow statement-sizes 60 with OVERLAY_STATEMENT_COUNT=20 seeded OVERLAY_SEED 1 long_tests 1 no_statement_of_a_random_size
 
     ## Runs up to seven simulated nodes during power loss, cut and delayed links, full disks and corrupt replicas, and episodes of smoke.
     slow query-simulation 150 seeded OVERLAY_SEEDS 10 long_tests 2 faults_never_cause
@@ -157,7 +159,7 @@ slow_checks() {
     ## Compares the hours of each instrument in a network of mixed makes with those that it has alone.
     slow mixed-makes 60 seeded OVERLAY_SEEDS 8 long_tests 1 instruments_have_the_hours
     ## Sends malformed HTTP and Flight requests.
-    slow malformed 90 with OVERLAY_MALFORMED=1000 seeded OVERLAY_SEED 1 long_tests 1 frontends_reject_malformed
+    slow malformed 60 with OVERLAY_MALFORMED=1000 seeded OVERLAY_SEED 1 long_tests 1 frontends_reject_malformed
     ## Sends malformed requests over TLS, and malformed messages of devices.
     slow malformed-tls 60 with REQUESTS=1000 seeded SEED 1 pytest tests/operations -k malformed
 

@@ -28,6 +28,7 @@ mod rejections;
 mod releases;
 mod resource_limits;
 mod shell;
+mod statement_sizes;
 mod unassigned_days;
 mod unconfigured;
 mod unread_results;
