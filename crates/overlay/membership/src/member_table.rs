@@ -10,6 +10,7 @@ use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::{NodeId, PartitionId};
 use overlay_runtime::state_dir::{JOINED_FILE, StateDir, StateError, dial_address};
+use overlay_transport::member_address;
 
 use super::{Membership, MembershipState};
 
@@ -107,6 +108,11 @@ impl Membership {
         }
     }
 
+    /// Returns the [address](member_address) under which this node's connectors reach a member.
+    pub fn member_address(&self, id: &NodeId) -> Option<String> {
+        Some(member_address::join(id, &self.dial_address(id)?))
+    }
+
     /// Returns whether this node is handing its partitions over, or has been removed.
     pub fn is_leaving(&self) -> bool {
         self.own_entry().is_some_and(|entry| matches!(entry.state, JoinState::Leaving | JoinState::Left))
@@ -130,13 +136,9 @@ impl Membership {
     /// Returns the evidence that another process has this node's id, if there is any.
     pub fn id_conflict(&self) -> Option<String> {
         let state = self.lock();
-        let admitted_ms = self.config.members.get(&self.me).map(|own_entry| own_entry.admitted_ms);
-        let entry = state.members.nodes().member(&self.me);
-        match entry.filter(|entry| admitted_ms.is_some_and(|own| own < entry.admitted_ms)) {
-            Some(later_entry) => Some(format!(
-                "it was admitted later, at {}; start this node with --join and without --id to rejoin with its replicas",
-                join_host_port(&later_entry.host, later_entry.port)
-            )),
+        let admitted_ms = self.config.members.get(&self.me).map_or(0, |own_entry| own_entry.admitted_ms);
+        match state.members.nodes().replacement_of(&self.me, admitted_ms) {
+            Some(later) => Some(format!("it was admitted later, at {}", join_host_port(&later.host, later.port))),
             None => state.neighbors.id_rejected_by().map(|neighbor| format!("{neighbor} has a link to it")),
         }
     }
@@ -179,7 +181,7 @@ impl Membership {
     }
 
     /// Merges a neighbour's member table into this node's.
-    pub fn merge_member_table(&self, neighbor_table: JoinedNodes) {
+    pub(crate) fn merge_member_table(&self, neighbor_table: JoinedNodes) {
         let state = &mut *self.lock();
         if self.merge_members(state, &neighbor_table) {
             self.announce_locked(state, (self.clock)());
@@ -198,11 +200,20 @@ impl Membership {
         true
     }
 
-    /// Returns the host of each member.
-    pub(crate) fn hosts(&self, state: &MembershipState) -> BTreeMap<NodeId, String> {
-        let configured = self.config.processes.values().map(|process| (&process.id, &process.host));
-        let joined = state.members.nodes().members().map(|(id, node)| (id, &node.host));
-        configured.chain(joined).map(|(id, host)| (id.clone(), host.clone())).collect()
+    /// Returns the failure domain of each member.
+    pub(crate) fn failure_domains(&self, state: &MembershipState) -> BTreeMap<NodeId, String> {
+        let ids = state.announcements.members();
+        ids.filter_map(|id| Some((id.clone(), self.failure_domain(state, id)?))).collect()
+    }
+
+    /// Returns the address that a member shares with those that fail together with it: that of its router, or else its host.
+    pub(crate) fn failure_domain(&self, state: &MembershipState, id: &NodeId) -> Option<String> {
+        let entry = state.members.nodes().get(id);
+        if let Some(router) = entry.and_then(|entry| entry.router) {
+            return Some(router.to_string());
+        }
+        let joined_host = state.members.nodes().member(id).map(|entry| &entry.host);
+        joined_host.or_else(|| self.config.process(id).map(|process| &process.host)).cloned()
     }
 
     fn set_member_table(&self, state: &mut MembershipState, next: JoinedNodes) {

@@ -112,8 +112,8 @@ impl PlacementHandle<'_> {
                 .any(|peer| peer.loaded_partitions.binary_search(id).is_ok() && is_cut_off(&peer.origin))
     }
 
-    /// Chooses the nodes for the copies of a new log: this one, and its successors. Those on other hosts come first,
-    /// and among them the near ones, because each write waits for every copy.
+    /// Chooses the nodes for the copies of a new log: this one, and its successors. One of each further failure domain
+    /// comes first, and among them the near ones, because each write waits for every copy. Slow nodes come last.
     ///
     /// There are two even if partitions have one replica, and three from five members on, where a majority survives two
     /// failures. In the write mode `available` every member has one, so that any split closes the log, and each side
@@ -121,16 +121,23 @@ impl PlacementHandle<'_> {
     pub fn log_nodes(&self) -> Vec<NodeId> {
         let membership = self.membership;
         let joined = membership.joined_nodes();
-        let host = |node: &NodeId| {
-            let configured = membership.config.process(node).map(|process| &process.host);
-            configured.or_else(|| joined.member(node).map(|member| &member.host))
-        };
-        let mut nodes = self.log_candidates();
-        nodes.retain(|node| *node != membership.me);
+        let mut others = self.log_candidates();
+        others.retain(|node| *node != membership.me);
         let state = membership.lock();
-        nodes.sort_by_cached_key(|node| (host(node) == host(&membership.me), !state.routes.is_near(node)));
+        others.sort_by_cached_key(|node| !state.routes.is_near(node));
+        let mut domains = BTreeSet::from([membership.failure_domain(&state, &membership.me)]);
+        let mut nodes = vec![membership.me.clone()];
+        let mut in_same_domains = Vec::new();
+        for node in others {
+            if domains.insert(membership.failure_domain(&state, &node)) {
+                nodes.push(node);
+            } else {
+                in_same_domains.push(node);
+            }
+        }
+        nodes.extend(in_same_domains);
+        nodes[1..].sort_by_cached_key(|node| state.is_slow(node));
         drop(state);
-        nodes.insert(0, membership.me.clone());
         if let Replicas::Count(count) = membership.config.effective_replicas(&joined)
             && membership.write_mode() == WriteMode::Majority
         {
@@ -140,11 +147,16 @@ impl PlacementHandle<'_> {
         nodes
     }
 
-    /// Returns whether a log should stay on `nodes`: all can take records, and a new log would not have more copies.
+    /// Returns whether a log should stay on `nodes`: all can take records, and a new log would have neither more copies nor
+    /// fewer slow ones.
     pub fn suits_log(&self, nodes: &[NodeId]) -> bool {
         let candidates = self.log_candidates();
+        let best = self.log_nodes();
+        let state = self.membership.lock();
+        let slow_count = |nodes: &[NodeId]| nodes.iter().filter(|node| state.is_slow(node)).count();
         nodes.iter().all(|node| *node == self.membership.me || candidates.contains(node))
-            && nodes.len() >= self.log_nodes().len()
+            && nodes.len() >= best.len()
+            && slow_count(nodes) <= slow_count(&best)
     }
 
     /// Returns the members that can take the records of a log, in the order of succession.

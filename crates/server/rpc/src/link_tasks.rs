@@ -74,6 +74,7 @@ async fn call_neighbor(
             Ok(response) if response.process_id == neighbor => response,
             Ok(response) => {
                 let rejection = format!("found node {} at the address of {neighbor}", response.process_id);
+                dialer.routes.findings.record_stranger(membership, &neighbor);
                 if !is_configured {
                     return rejection;
                 }
@@ -86,8 +87,19 @@ async fn call_neighbor(
             }
             Err(failure) => {
                 let is_rejected = matches!(failure.kind, FailureKind::FailedPrecondition | FailureKind::AlreadyExists);
+                let is_stranger = matches!(failure.reason, Some(Reason::OtherCluster | Reason::ClusterKey))
+                    || failure.node.as_ref().is_some_and(|node| *node != neighbor);
+                if is_stranger {
+                    dialer.routes.findings.record_stranger(membership, &neighbor);
+                }
                 match failure.reason {
-                    Some(Reason::IdInUse) => membership.record_id_rejection(&neighbor),
+                    Some(Reason::IdInUse) => {
+                        // The member table tells the next start whether this node has been replaced.
+                        if membership.has_joined_nodes() {
+                            reconcile_with_neighbor(membership, &link, &neighbor).await;
+                        }
+                        membership.record_id_rejection(&neighbor);
+                    }
                     // The member tables differ: one of the two nodes has missed a join or a removal.
                     Some(Reason::NotANeighbor | Reason::NotAdopted) if membership.has_joined_nodes() => {
                         reconcile_with_neighbor(membership, &link, &neighbor).await;
@@ -238,7 +250,7 @@ pub async fn reconcile_shared_state(membership: &Membership, link: &PeerLink) ->
     for _ in 0..SHARED_ROUNDS_MAX {
         let response = link.reconcile(request, CALL_TIMEOUT).await?;
         let may_have_more = response.has_payload();
-        request = membership.reconcile(response);
+        request = membership.reconcile(response)?;
         if !may_have_more && !request.has_payload() && request.joined_nodes.is_empty() {
             break;
         }

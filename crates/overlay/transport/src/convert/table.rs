@@ -207,6 +207,7 @@ impl Wire<wire::SharedStateUpdate> for SharedStateUpdate {
             wanted_proposal: self.wanted_proposal.into_wire(),
             lists: self.list_versions.into_wire(),
             members_digest: self.members_digest,
+            cluster: self.cluster.into_wire(),
             joined: self.joined_nodes.into_wire(),
             entries: self.entries.into_wire(),
             proposal: self.proposal.into_wire(),
@@ -225,6 +226,7 @@ impl Wire<wire::SharedStateUpdate> for SharedStateUpdate {
             wanted_proposal: Wire::from_wire(update.wanted_proposal)?,
             list_versions: Wire::from_wire(update.lists)?,
             members_digest: update.members_digest,
+            cluster: Wire::from_wire(update.cluster)?,
             joined_nodes: Wire::from_wire(update.joined)?,
             entries: Wire::from_wire(update.entries)?,
             proposal: Wire::from_wire(update.proposal)?,
@@ -254,6 +256,7 @@ fn joined_to_wire((id, node): (&NodeId, &JoinedNode)) -> wire::JoinedNode {
         host: node.host.clone(),
         port: u32::from(node.port),
         neighbors: list_to_wire(&node.neighbors),
+        router: node.router.into_wire(),
     }
 }
 
@@ -271,6 +274,7 @@ fn joined_from_wire(node: wire::JoinedNode) -> Result<(NodeId, JoinedNode), Fail
         port: u16::try_from(node.port)
             .map_err(|_| malformed(format!("invalid port {} for a joined node", node.port)))?,
         neighbors: Wire::from_wire(node.neighbors)?,
+        router: Wire::from_wire(node.router)?,
     };
     Ok((NodeId::from(node.id.as_str()), joined))
 }
