@@ -43,6 +43,11 @@ impl ActivityMonitor {
         }
     }
 
+    /// Returns a separate monitor that connects in the same way.
+    pub(super) fn for_other_connections(&self) -> ActivityMonitor {
+        ActivityMonitor::new(Arc::clone(&self.connector))
+    }
+
     /// Returns whether the latest connection has received data. If it has not, a call has probably not reached a node.
     pub(super) fn has_responded(&self) -> bool {
         self.has_responded.load(Ordering::Relaxed)

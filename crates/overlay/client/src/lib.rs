@@ -239,7 +239,7 @@ impl Client {
                 Err(failure) => failure,
             };
             if self.candidates.monitor(index).has_responded() {
-                lost.record(self, self.candidates.address(index), &failure).await;
+                lost.record(self, index, &failure).await;
                 lost.check()?;
             }
             self.candidates.fail_over(index, failure, &mut search).await?;

@@ -13,7 +13,6 @@ use overlay_transport::node_connection::NodeConnection;
 use parking_lot::Mutex;
 
 use crate::Client;
-use crate::activity_monitor::ActivityMonitor;
 
 /// One failure is probably a coincidence, and the statement then needs a second Leader.
 const LOST_LEADERS_MAX: usize = 2;
@@ -41,14 +40,14 @@ impl LostLeaders {
         Err(Failure::new(Reason::LeadersLost, message))
     }
 
-    /// Records the failure of a call that has carried the statement to the node at `address`.
-    pub(super) async fn record(&self, client: &Client, address: &str, failure: &Failure) {
+    /// Records the failure of a call that has carried the statement to the candidate at `index`.
+    pub(super) async fn record(&self, client: &Client, index: usize, failure: &Failure) {
         let is_lost = match failure.reason {
             Some(reason) => matches!(reason, Reason::LeaderSilent | Reason::LeaderRestarted),
-            None => failure.kind == FailureKind::Unavailable && !responds(client, address).await,
+            None => failure.kind == FailureKind::Unavailable && !responds(client, index).await,
         };
         if is_lost {
-            self.add(address);
+            self.add(client.candidates.address(index));
         }
     }
 
@@ -58,10 +57,11 @@ impl LostLeaders {
     }
 }
 
-/// Returns whether a new connection to `address` receives any data.
-async fn responds(client: &Client, address: &str) -> bool {
-    let monitor = Arc::new(ActivityMonitor::new(Arc::clone(&client.connector)));
-    let node = NodeConnection::new(Arc::clone(&monitor) as _, address.to_owned(), client.credential.clone());
+/// Returns whether a new connection to the candidate at `index` receives any data.
+async fn responds(client: &Client, index: usize) -> bool {
+    let monitor = Arc::new(client.candidates.monitor(index).for_other_connections());
+    let address = client.candidates.address(index).to_owned();
+    let node = NodeConnection::new(Arc::clone(&monitor) as _, address, client.credential.clone());
     // The call's own timeout does not include connecting.
     let _ = tokio::time::timeout(PROBE_TIMEOUT, node.node_status(PROBE_TIMEOUT)).await;
     monitor.has_responded()

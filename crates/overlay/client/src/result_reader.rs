@@ -251,7 +251,7 @@ impl ResultReader {
 
     /// Resubmits the query to the new Leader if `failure` means that the old one was lost.
     async fn resubmit(&mut self, failure: Failure) -> Result<(), Failure> {
-        self.query.lost.record(&self.client, self.client.candidates.address(self.candidate_index), &failure).await;
+        self.query.lost.record(&self.client, self.candidate_index, &failure).await;
         self.query.lost.check()?;
         if !is_leader_lost(&failure) || self.query.resubmissions == RESUBMISSIONS_MAX {
             return Err(failure);

@@ -246,7 +246,7 @@ impl Client {
                 Err(failure) => failure,
             };
             if is_sent.load(Ordering::Relaxed) {
-                lost.record(self, self.candidates.address(index), &failure).await;
+                lost.record(self, index, &failure).await;
                 lost.check()?;
             }
             Err(failure)
