@@ -154,8 +154,8 @@ impl Candidates {
         let _ = self.current.compare_exchange(index, next, Ordering::Relaxed, Ordering::Relaxed);
     }
 
-    pub(super) fn current_address(&self) -> &str {
-        &self.get(self.current_index()).address
+    pub(super) fn address(&self, index: usize) -> &str {
+        &self.get(index).address
     }
 
     pub(super) fn addresses(&self) -> Vec<String> {
