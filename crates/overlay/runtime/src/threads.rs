@@ -1,4 +1,8 @@
 //! The number and scheduling priorities of a node's threads, and the runtimes for plans and probes.
+//!
+//! Every thread for which a client waits has the priority of the process, so it gets a fair share beside other programs.
+//! Probes and heartbeats stay ahead of scans because their threads mostly sleep and have short time slices: the system
+//! runs such a thread as soon as it wakes.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -59,24 +63,19 @@ const SCAN_TIME_SLICE: Duration = Duration::from_millis(20);
 /// The time slice of I/O threads.
 const IO_TIME_SLICE: Duration = Duration::from_micros(500);
 
-/// The niceness added to scan threads.
-///
-/// An I/O thread does little work per scan, but serves all scans. At equal priority it would soon use up its fair share
-/// of the core and have to wait for a scan thread. That would delay all I/O, including rejections and small results.
-/// The drawback is that a scan thread gets only a ninth as much CPU time as a competing program.
-const SCAN_NICENESS: i32 = 10;
+/// The niceness added to threads that load partitions in the background, for an eighth of a scan thread's CPU time.
+const LOAD_NICENESS: i32 = 10;
 
-/// Sets the scheduling parameters of a scan thread.
+/// Sets the scheduling parameters of a thread that computes for a waiting client.
 pub fn init_scan_thread() {
     os::set_time_slice(SCAN_TIME_SLICE);
-    os::lower_thread_priority(SCAN_NICENESS);
 }
 
-/// Sets the scheduling parameters of a thread that loads partitions, so that it gets an eighth as much CPU time as a
-/// scan thread. A query reads a partition from disk much faster than all its columns are loaded.
+/// Sets the scheduling parameters of a thread that loads partitions which are already served from disk. A query reads
+/// one from there much faster than all its columns are loaded.
 pub fn init_load_thread() {
-    os::set_time_slice(SCAN_TIME_SLICE);
-    os::lower_thread_priority(2 * SCAN_NICENESS);
+    init_scan_thread();
+    os::lower_thread_priority(LOAD_NICENESS);
 }
 
 /// Returns a function that runs a job and measures its CPU time.
@@ -176,3 +175,7 @@ pub fn shut_down(runtime: tokio::runtime::Runtime) {
     // The caller may be a task of another runtime, in which tokio refuses to wait. A scope alone would detach the thread.
     let _ = std::thread::scope(|scope| scope.spawn(move || runtime.shutdown_timeout(SHUTDOWN_TIMEOUT)).join());
 }
+
+#[cfg(test)]
+#[path = "threads_tests.rs"]
+mod tests;

@@ -17,7 +17,7 @@ use tempfile::TempDir;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::write::Rows;
-use super::{Import, parser_stopped, spawn_parser};
+use super::{Import, parser_stopped};
 use crate::cli::arguments::ImportOptions;
 use crate::cli::error::{CliError, Exit};
 use crate::cli::interrupt::Interrupt;
@@ -173,7 +173,8 @@ pub struct ParsedDirectory {
 impl ParsedDirectory {
     /// Parses the files that have changed since the directory was last imported.
     pub async fn parse(dataset: Dataset, interrupt: &Interrupt) -> Result<ParsedDirectory, CliError> {
-        let parsed = interrupt.guard(spawn_parser(move || ParsedDirectory::parse_blocking(dataset))).await?;
+        let parsed =
+            interrupt.guard(tokio::task::spawn_blocking(move || ParsedDirectory::parse_blocking(dataset))).await?;
         parsed.map_err(|error| parser_stopped(&error))?.map_err(|error| ingest_error(&error))
     }
 

@@ -23,7 +23,7 @@ use overlay_node::air::service::feeds::{FAILURES_MAX, FeedError};
 use overlay_output::table::format_count;
 
 use super::write::Rows;
-use super::{Import, parser_stopped, spawn_parser};
+use super::{Import, parser_stopped};
 use crate::cli::arguments::FeedArgs;
 use crate::cli::error::{CliError, Exit, to_cli_error};
 
@@ -181,7 +181,7 @@ fn skip_hour(error: FeedError, bar: &ProgressBar) -> Result<Option<RowCounts>, C
 }
 
 async fn prepare(input: Input, options: Options) -> Result<Prepared, CliError> {
-    let prepared = spawn_parser(move || overlay_import::prepare(vec![input], &options)).await;
+    let prepared = tokio::task::spawn_blocking(move || overlay_import::prepare(vec![input], &options)).await;
     // The library's hints name flags that do not apply here.
     prepared.map_err(|error| parser_stopped(&error))?.map_err(CliError::failed)
 }

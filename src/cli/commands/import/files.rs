@@ -18,7 +18,7 @@ use tempfile::TempDir;
 
 use super::progress::ImportProgress;
 use super::write::Rows;
-use super::{Import, STDIN, parser_stopped, spawn_parser};
+use super::{Import, STDIN, parser_stopped};
 use crate::cli::error::{CliError, Exit, to_cli_error};
 use crate::cli::interrupt::Interrupt;
 
@@ -57,7 +57,7 @@ pub async fn stage(
         temp_dir: Some(temp_dir.path().to_owned()),
         ..options
     };
-    let mut task = spawn_parser(move || overlay_import::prepare(inputs, &options));
+    let mut task = tokio::task::spawn_blocking(move || overlay_import::prepare(inputs, &options));
     let outcome = interrupt.guard(&mut task).await;
     if outcome.is_err() {
         cancel.store(true, Ordering::Relaxed);

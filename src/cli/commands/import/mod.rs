@@ -27,12 +27,10 @@ use overlay_client::Client;
 use overlay_cluster::tables::TableEntry;
 use overlay_core::TableSchema;
 use overlay_core::view::not_a_table_message;
-use overlay_host::os;
 use overlay_import::{Options, Points, is_url, preset_text};
 use overlay_node::air::write::companion::Companion;
 use overlay_node::write::check_table_name;
 use parking_lot::Mutex;
-use tokio::task::JoinHandle;
 
 use super::table::find_entry;
 use crate::cli::arguments::{AIRNOW_FEED, GlobalArgs, ImportArgs, ImportOptions, SpecArgs};
@@ -46,8 +44,6 @@ pub(super) const STDIN: &str = "-";
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a dry run waits for the Leader before it assumes that the table is new.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
-/// Niceness added to the parsing threads. Scan threads use the same value.
-const PARSE_NICENESS: i32 = 10;
 
 /// One run of the command.
 #[derive(Clone)]
@@ -194,15 +190,6 @@ impl ImportOptions {
     fn has_file_options(&self) -> bool {
         self.dry_run || self.rejects.is_some() || self.spec != SpecArgs::default()
     }
-}
-
-/// Runs `parse` on a blocking thread at reduced priority.
-fn spawn_parser<T: Send + 'static>(parse: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
-    tokio::task::spawn_blocking(move || {
-        // Local nodes and their clients take priority. Threads spawned from here inherit the niceness.
-        os::lower_thread_priority(PARSE_NICENESS);
-        parse()
-    })
 }
 
 fn parser_stopped(error: &tokio::task::JoinError) -> CliError {

@@ -20,8 +20,8 @@ use overlay_transport::lines::Rejections;
 use tokio::sync::RwLock;
 use tokio::task::JoinError;
 
+use super::parser_stopped;
 use super::progress::ImportProgress;
-use super::{parser_stopped, spawn_parser};
 use crate::cli::arguments::{ImportOptions, SpecArgs};
 use crate::cli::error::{CliError, Exit, to_cli_error};
 use crate::cli::interrupt::Interrupt;
@@ -126,7 +126,7 @@ async fn send_all(
         let pairs = [("db", database.as_str()), ("rp", policy.as_str()), ("precision", precisions[batch.measurement])];
         let query = url::form_urlencoded::Serializer::new(String::new()).extend_pairs(pairs).finish();
         let measurement = measurements[batch.measurement].0.clone();
-        spawn_parser(move || Request::new(batch, measurement, query, is_first))
+        tokio::task::spawn_blocking(move || Request::new(batch, measurement, query, is_first))
     };
     // The next request is prepared while the node writes this one.
     let requests = stream::iter(batches).map(prepare).buffered(2);
