@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::sync_channel;
 use std::thread::{self, Scope, ScopedJoinHandle};
+use std::time::Duration;
 
 use overlay_cluster::routing::KnownPartition;
 use overlay_core::PartitionId;
@@ -19,6 +20,10 @@ use overlay_storage::{Partition, PartitionEntry, PartitionReplica, ReplicaStore}
 /// held in full before it is charged to the memory limit: about 60 MB per thread for air-quality data.
 const GROUP_VALUES_MAX: u64 = 1 << 26;
 const GROUP_PARTITIONS_MAX: usize = 256;
+
+/// The time after which partitions that are still being loaded are served from their files. It is less than any timeout of
+/// those who wait for them: writes, flushes and handovers.
+const UNSERVED_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// A source of partition rows.
 pub(crate) trait PartitionFiles: Sync {
@@ -96,6 +101,34 @@ pub(crate) fn serve_from_disk(
         store.insert_on_disk(partition);
     }
     groups
+}
+
+/// Awaits `load`, which puts the partitions `ids` into `store` and returns those that it cannot read. If that is slow, as on
+/// a busy machine, they are served from their files meanwhile. `announce` publishes the contents of the store.
+pub(crate) async fn serve_if_slow<E>(
+    store: &Store,
+    files: &dyn PartitionFiles,
+    ids: &[PartitionId],
+    load: impl Future<Output = Result<BTreeMap<PartitionId, E>, LoadError>>,
+    announce: impl Fn(),
+) -> Result<BTreeMap<PartitionId, E>, LoadError> {
+    // Once the load has begun, a file could replace a partition that is already in memory.
+    ids.iter().filter_map(|id| files.on_disk(id)).for_each(|file| store.insert_on_disk(file));
+    let mut load = std::pin::pin!(load);
+    let unreadable = match tokio::time::timeout(UNSERVED_TIME_MAX, &mut load).await {
+        Ok(outcome) => outcome?,
+        Err(_) => {
+            announce();
+            load.await?
+        }
+    };
+    for id in unreadable.keys() {
+        store.remove(id);
+    }
+    if !unreadable.is_empty() {
+        announce();
+    }
+    Ok(unreadable)
 }
 
 /// Loads partitions until the store uses `bytes_max` of memory, and registers the rest to be scanned from their files.
@@ -210,7 +243,7 @@ fn encode(
     })
 }
 
-/// Starts a thread at reduced priority, so that loading does not delay queries.
+/// Starts a thread, at reduced priority if nothing waits for it.
 fn spawn<'scope, T: Send + 'scope>(
     scope: &'scope Scope<'scope, '_>,
     name: &str,

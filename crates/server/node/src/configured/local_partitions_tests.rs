@@ -8,7 +8,7 @@ use overlay_ingest::run::{RunOptions, run};
 
 use super::*;
 use crate::configured::source::estimate_memory_bytes;
-use crate::partitions::{Urgency, load_partitions, serve_from_disk};
+use crate::partitions::{Urgency, load_partitions, serve_from_disk, serve_if_slow};
 
 fn generate_dataset(dir: &Path, name: &str) -> PathBuf {
     let root = dir.join(name);
@@ -201,6 +201,36 @@ fn corrupt_file_does_not_affect_the_partitions_loaded_with_it() {
     assert!(outcome.failed.iter().map(|(id, error)| (*id, error.is_corruption())).eq([(ids[0], true)]));
     assert!(outcome.stats.keys().eq(&ids[1..]));
     assert_eq!(store.ids_on_disk(), [ids[0]]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_load_serves_the_files_meanwhile() {
+    let dir = tempfile::tempdir().unwrap();
+    let root = generate_dataset(dir.path(), "set");
+    let cache = dir.path().join("cache");
+    ingest(&root, &cache, DateRange::ALL);
+    let cached = LocalDataset::open(&config(&root, &cache), DateRange::ALL).unwrap();
+    let files = cached.snapshot();
+    let ids: Vec<PartitionId> = cached.partitions().iter().map(|entry| entry.id).collect();
+    // Returns the second of each announcement, and the number of partitions in it.
+    let announcements = async |load_s: u64, unreadable_count: usize| {
+        let store = Store::default();
+        let (unreadable, intact) = ids.split_at(unreadable_count);
+        let load = async {
+            tokio::time::sleep(std::time::Duration::from_secs(load_s)).await;
+            load_partitions(&store, &*files, intact, u64::MAX, Urgency::Unserved)?;
+            Ok(unreadable.iter().map(|id| (*id, ())).collect())
+        };
+        let started = tokio::time::Instant::now();
+        let announced = std::cell::RefCell::new(Vec::new());
+        let announce = || announced.borrow_mut().push((started.elapsed().as_secs(), store.ids().len()));
+        serve_if_slow(&store, &*files, &ids, load, announce).await.unwrap();
+        assert_eq!((store.ids(), store.ids_on_disk()), (intact.to_vec(), Vec::new()));
+        announced.into_inner()
+    };
+    assert!(announcements(4, 0).await.is_empty());
+    assert_eq!(announcements(600, 0).await, [(5, 4)]);
+    assert_eq!(announcements(600, 1).await, [(5, 4), (600, 3)]);
 }
 
 #[test]

@@ -3,6 +3,7 @@
 //!
 //! - [`uploads`] holds the partitions of writes until their replica nodes have them.
 //! - [`transfer`] sends replicas to other nodes and fetches them from there.
+//! - [`progress`] tells a slow transfer from one that has stopped.
 //! - [`maintenance`] creates missing replicas, replaces corrupt ones and deletes those that have moved.
 //! - [`scrubber`] schedules the periodic verification of replicas.
 //! - [`placement_follower`] loads and drops partitions as the placement changes.
@@ -16,6 +17,7 @@ pub(crate) mod garbage;
 pub(crate) mod logs;
 mod maintenance;
 pub(crate) mod placement_follower;
+pub(crate) mod progress;
 mod scrubber;
 mod shared_appends;
 pub(crate) mod summaries;

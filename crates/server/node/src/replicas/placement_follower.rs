@@ -11,7 +11,8 @@
 //! Partitions that only earlier versions of a table have are always served from their files.
 //!
 //! A large set of partitions is served from its files at once, and loaded into memory in the background. So are the partitions
-//! of a write that arrive during a load, because a small write would otherwise wait for the partitions of a large one.
+//! of a write that arrive during a load, because a small write would otherwise wait for the partitions of a large one. So are
+//! replicas whose load turns out to be slow.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -36,7 +37,9 @@ use crate::configured::local_datasets::HostData;
 use crate::configured::local_partitions::LocalDataset;
 use crate::configured::reload::DatasetReloader;
 use crate::configured::source::estimate_memory_bytes;
-use crate::partitions::{LoadError, PartitionFiles, Urgency, load_partitions, serve_from_disk, served_partitions};
+use crate::partitions::{
+    LoadError, PartitionFiles, Urgency, load_partitions, serve_from_disk, serve_if_slow, served_partitions,
+};
 
 /// The interval between checks for a newer cache.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -401,7 +404,8 @@ impl Loader {
     ) -> Result<(), LoadError> {
         let replicas = self.data.replicas();
         let replicated: Vec<PartitionId> = missing.iter().copied().filter(|id| replicas.get(id).is_some()).collect();
-        let unreadable = self.load_into_store(replicated.clone(), Arc::clone(replicas), bytes_max).await?;
+        let load = self.load_into_store(replicated.clone(), Arc::clone(replicas), bytes_max);
+        let unreadable = serve_if_slow(&self.store, &**replicas, &replicated, load, || self.announce_served()).await?;
         missing.retain(|id| replicated.binary_search(id).is_err() || unreadable.contains_key(id));
         for (id, error) in unreadable {
             if error.is_corruption() {

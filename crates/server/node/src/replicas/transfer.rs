@@ -27,6 +27,7 @@ use overlay_storage::{PartitionReplica, ReplicaManifest};
 use overlay_transport::services::{FetchRequest, ReplicaFragment, ReplicaStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use super::progress::OutgoingTransfers;
 use super::quarantine;
 use super::uploads::Uploads;
 use crate::configured::local_datasets::HostData;
@@ -67,6 +68,7 @@ pub struct ReplicaTransfers {
     pub peer_transfers: Arc<Semaphore>,
     /// The slots for transfers to clients. They are separate so that clients cannot block replication.
     pub client_transfers: Arc<Semaphore>,
+    pub(crate) outgoing: OutgoingTransfers,
 }
 
 impl ReplicaTransfers {
@@ -98,7 +100,10 @@ impl ReplicaTransfers {
         // The permit moves into the blocking task, which continues even if the requester times out.
         let (replica, permit) = self.read_local(request.partition, permit).await?;
         let replica = replica.ok_or_else(|| self.no_replica("the partition is not stored there"))?;
-        Ok(self.stream_fragments(replica, request.offset, permit))
+        let fragments = self.stream_fragments(replica, request.offset, permit);
+        // A path is never empty.
+        let requester = request.path.nodes()[0].clone();
+        Ok(self.outgoing.track((requester, request.partition), request.offset, fragments))
     }
 
     /// Reads a partition from this node's own files.

@@ -54,6 +54,7 @@ impl Tables {
             threads: environment.threads,
             peer_transfers: transfer_slots(),
             client_transfers: transfer_slots(),
+            outgoing: Default::default(),
         });
         let log_store = LogStore::open(node.membership.state_dir().wal_dir(), &environment.disk);
         let logs = Arc::new(LogReplicas {

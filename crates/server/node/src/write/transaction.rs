@@ -24,6 +24,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, join_all};
+use overlay_cluster::routing::Placement;
 use overlay_cluster::tables::merges::SET_ASIDE_TAG;
 use overlay_cluster::tables::objects::Object;
 use overlay_cluster::tables::{
@@ -54,12 +55,15 @@ use super::writer::{TableWriter, WRITE_OPERATION};
 use crate::air::write::jurisdiction;
 use crate::air::write::privacy::{Precautions, Purpose, Review};
 use crate::air::write::supporting::add_rows;
+use crate::replicas::progress::{Replica, Stage, StallTimer};
 use crate::replicas::uploads::announce_available;
 
-/// The maximum time for which replication may continue without completing another partition.
+/// The maximum time for which replication may continue without [progress](crate::replicas::progress).
 const REPLICATION_STALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// Replaces [`REPLICATION_STALL_TIMEOUT`] if too few nodes have disk space. It lets the placement react first.
 const FULL_DISK_TIMEOUT: Duration = Duration::from_secs(2);
+/// The interval between checks for that progress. Most writes end before the first.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A change of one table that has begun. Dropping it abandons the change.
 pub struct Transaction<'a> {
@@ -580,8 +584,9 @@ async fn wait_until_replicated(writer: &TableWriter, ids: &BTreeSet<PartitionId>
     let membership = &writer.node.membership;
     let replicas_min = membership.config().replicas_min.map(|replicas_min| replicas_min as usize);
     let mut changes = membership.changes();
-    let mut min_pending = usize::MAX;
-    let mut last_progress_at = Instant::now();
+    let mut checked_at = Instant::now();
+    let mut stall = StallTimer::start(checked_at);
+    let mut has_backlog = false;
     loop {
         changes.mark_unchanged();
         // Another Leader would not place these partitions.
@@ -600,20 +605,26 @@ async fn wait_until_replicated(writer: &TableWriter, ids: &BTreeSet<PartitionId>
             // The placement avoids full disks, so the rows may be on a single one.
             return writer.check_disk_space(&[], 0);
         }
-        if pending.len() < min_pending {
-            (min_pending, last_progress_at) = (pending.len(), Instant::now());
+        if checked_at.elapsed() >= PROGRESS_INTERVAL {
+            checked_at = Instant::now();
+            if let Some(placement) = &placement {
+                // Later writes could otherwise prolong the wait for ever.
+                let with_backlog = !std::mem::replace(&mut has_backlog, true);
+                check_progress(writer, &mut stall, placement, &pending, with_backlog);
+            }
         }
-        if last_progress_at.elapsed() >= FULL_DISK_TIMEOUT {
+        if stall.elapsed(Instant::now()) >= FULL_DISK_TIMEOUT {
             writer.check_disk_space(&pending, replicas_min.unwrap_or(1))?;
         }
-        if last_progress_at.elapsed() >= REPLICATION_STALL_TIMEOUT {
+        if stall.elapsed(checked_at) >= REPLICATION_STALL_TIMEOUT {
             let requirement = replicas_min
                 .map_or(String::new(), |min| format!(" on {}, as replicas_min requires", plural(min, "node")));
             let stored_count = ids.len() - pending.len();
             let message = format!(
-                "nothing was added: only {stored_count} of {} {} stored{requirement}",
+                "nothing was added: only {stored_count} of {} {} stored{requirement}, after {} s without progress",
                 plural(ids.len(), "partition"),
-                agree(stored_count, "is", "are")
+                agree(stored_count, "is", "are"),
+                REPLICATION_STALL_TIMEOUT.as_secs()
             );
             let dates = pending.iter().map(|id| id.date_label()).collect();
             return Err(Failure { dates, ..writer.node.fail(Reason::NotReplicated, message) });
@@ -629,8 +640,35 @@ async fn wait_until_replicated(writer: &TableWriter, ids: &BTreeSet<PartitionId>
             }
         }
         // The membership signals a change at least once per second.
-        let _ = tokio::time::timeout(REPLICATION_STALL_TIMEOUT / 30, changes.changed()).await;
+        let _ = tokio::time::timeout(PROGRESS_INTERVAL, changes.changed()).await;
     }
+}
+
+/// Updates `stall` with the replicas of the `pending` partitions. `with_backlog` adds the other replicas that their
+/// nodes do not serve yet, because a node may fetch those first.
+fn check_progress(
+    writer: &TableWriter,
+    stall: &mut StallTimer,
+    placement: &Placement,
+    pending: &[&PartitionId],
+    with_backlog: bool,
+) {
+    let replicas_of =
+        |id: PartitionId| placement.replica_nodes.get(&id).into_iter().flatten().map(move |node| (node.clone(), id));
+    let awaited: Vec<Replica> = pending.iter().flat_map(|id| replicas_of(**id)).collect();
+    let nodes: BTreeSet<_> = awaited.iter().map(|(node, _)| node.clone()).collect();
+    awaited.into_iter().for_each(|replica| stall.watch(replica));
+    writer.node.membership.with_announcements(|announcements| {
+        let stage_of = |replica: &Replica| writer.transfers.outgoing.stage(replica, announcements.get(&replica.0));
+        if with_backlog {
+            for replica in placement.replica_nodes.keys().flat_map(|id| replicas_of(*id)) {
+                if nodes.contains(&replica.0) && stage_of(&replica) < Stage::Served {
+                    stall.watch(replica);
+                }
+            }
+        }
+        stall.update(stage_of, Instant::now());
+    });
 }
 
 /// Logs that `proposal` deletes rows of a table, counting those of all sides. This precedes the commit, because another
