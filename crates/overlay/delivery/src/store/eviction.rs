@@ -27,7 +27,7 @@ const REQUEST_DIVISOR: u64 = 16;
 const CAPACITY_DIVISOR: u64 = 10_000;
 
 /// Fully read results are evicted until 1/64 of the memory is free, to amortize the search over many results.
-const HEADROOM_DIVISOR: u64 = 64;
+pub(super) const HEADROOM_DIVISOR: u64 = 64;
 
 /// An amount of memory and disk space, in bytes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

@@ -3,6 +3,10 @@
 //! The store decides where new rows go, which results to evict and when results expire. The caller performs the disk
 //! I/O and decides what a removal means for the query: failing it, cancelling it or notifying its client.
 //!
+//! A result that has been read completely, and has no reader, is *delivered*. It stays in case a connection broke, is not
+//! billed, and is evicted before any rows are spilled. Clients that never acknowledge would otherwise fill the memory, and
+//! every later result would pass through the disk.
+//!
 //! A growing result spills its new rows once it holds more memory than remains free. For example, one huge unread
 //! result takes half of the memory and a second takes a quarter, which leaves a quarter for small results. When the
 //! disk is full, results may use all memory except a sixteenth, which is reserved for flows within their share.
@@ -13,8 +17,7 @@
 //! rows that it is waiting for. The query that needs the space fails instead.
 //!
 //! A result can be read in *parts*: ranges of chunks that are fetched in parallel. Such readers send no
-//! acknowledgements, and none can tell that it is the last. Once all parts are read, the result counts as *delivered*.
-//! It stays briefly in case a connection broke, is evicted before any rows are spilled, and is not billed.
+//! acknowledgements, and none can tell that it is the last. Once it is delivered, such a result stays only briefly.
 //!
 //! `entry` holds the state of one result, and `tombstones` records why results were removed.
 //!
@@ -43,7 +46,7 @@ mod eviction;
 mod tombstones;
 
 use entry::{RESULT_OVERHEAD_BYTES, ResultEntry};
-use eviction::{EvictionCandidate, SpaceRequest, StoreSpace, StoreUsage};
+use eviction::{EvictionCandidate, HEADROOM_DIVISOR, SpaceRequest, StoreSpace, StoreUsage};
 use tombstones::Tombstones;
 
 /// The number of removal reasons to record: a few minutes' worth on a busy Leader, in 32 KiB.
@@ -299,23 +302,25 @@ impl ResultStore {
 
     /// Returns the results that are unread or being read, with their bytes in memory. The others are kept only for retries.
     pub fn billable_results(&self) -> impl Iterator<Item = (QueryId, u64)> {
-        let pending =
-            self.results.iter().filter(|(id, entry)| !entry.result.is_fully_read() || self.readers.contains_key(id));
+        let pending = self.results.iter().filter(|(id, entry)| !self.is_delivered(id, entry));
         pending.map(|(id, entry)| (*id, entry.bytes()))
     }
 
-    /// Marks a result as read in parts, so that it counts as delivered once all parts are read.
+    /// Marks a result as read in parts, so that it expires soon after all parts are read.
     pub fn set_in_parts(&mut self, id: QueryId) {
         self.update(id, |entry| entry.in_parts = true);
     }
 
     fn is_delivered(&self, id: &QueryId, entry: &ResultEntry) -> bool {
-        entry.has_all_parts_read() && !self.readers.contains_key(id)
+        entry.result.is_fully_read() && !self.readers.contains_key(id)
     }
 
     /// Evicts delivered results, oldest first, until `free_bytes` of memory are free. Evicts none if that target cannot
-    /// be reached.
+    /// be reached, or if the store never spills and can therefore wait until it is full.
     fn evict_delivered(&mut self, free_bytes: u64) {
+        if self.disk.bytes_max() == 0 {
+            return;
+        }
         let Some(bytes_max) = self.limits.bytes_max.checked_sub(free_bytes).filter(|allowed| self.bytes > *allowed)
         else {
             return;
@@ -327,10 +332,12 @@ impl ResultStore {
             return;
         }
         delivered.sort_unstable();
-        while self.bytes > bytes_max
+        let bytes_with_headroom = bytes_max.saturating_sub(self.limits.bytes_max / HEADROOM_DIVISOR);
+        while self.bytes > bytes_with_headroom
             && let Some((_, id, _)) = delivered.pop()
         {
             self.remove(id, GoneReason::Evicted);
+            self.evictions += 1;
         }
     }
 

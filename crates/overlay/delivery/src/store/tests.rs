@@ -299,6 +299,22 @@ fn result_read_in_parts_counts_as_delivered() {
 }
 
 #[test]
+fn results_that_were_read_are_evicted_instead_of_spilled() {
+    let mut store = store_with_disk(8, 100);
+    for id in 0..30 {
+        let now = at(id as u64);
+        spill_as_needed(&mut store, &Flow(None));
+        open(&mut store, id, now).expect("the store has enough space");
+        assert_eq!(append_batch(&mut store, id), Ok(RowPlacement::Memory), "{id}");
+        store.finish(QueryId(id), now);
+        let mut read = |index: &u64| matches!(store.read_chunk(QueryId(id), *index, now), ChunkState::Ready(_));
+        assert!((0..).take_while(|index| read(index)).count() > 0);
+    }
+    assert_eq!(store.counters().disk_bytes_peak, 0);
+    assert_eq!([0, 28, 29].map(|id| removal_reason(&mut store, id)), [Some(GoneReason::Evicted), None, None]);
+}
+
+#[test]
 fn large_results_spill_and_small_ones_stay_in_memory() {
     let mut store = store_with_disk(40, 1_000);
     let append_all = |store: &mut ResultStore, id: u128, batches: u32| {
@@ -396,14 +412,14 @@ fn spill_as_needed(store: &mut ResultStore, flow: &Flow) {
     }
 }
 
-/// One team reads 32 large results at a time without acknowledging them, while another waits for small, often empty
-/// results. The second team is below its share and loses no result, whether or not the disk fills up.
+/// One team reads all or part of 32 large results at a time without acknowledging them, while another waits for small,
+/// often empty results. The second team is below its share and loses no result, whether or not the disk fills up.
 #[test]
 fn team_below_its_share_loses_no_result() {
     let [large_flow, small_flow] = ["giant", "small"].map(|team| Flow(Some(team.into())));
-    for on_disk in [0, 200, 100_000] {
+    for (on_disk, chunks_max) in [0, 200, 100_000].into_iter().flat_map(|on_disk| [(on_disk, 2), (on_disk, u64::MAX)]) {
         let seed = fastrand::u64(..);
-        let context = format!("{on_disk} batches on disk, seed {seed}");
+        let context = format!("{on_disk} batches on disk, at most {chunks_max} chunks read, seed {seed}");
         let mut random = fastrand::Rng::with_seed(seed);
         let mut store = store_with_disk(300, on_disk);
         let schema = rows(0).schema();
@@ -431,7 +447,8 @@ fn team_below_its_share_loses_no_result() {
                         store.finish(QueryId(id), now);
                         let mut read =
                             |index: &u64| matches!(store.read_chunk(QueryId(id), *index, now), ChunkState::Ready(_));
-                        assert!((0..).take_while(|index| read(index)).count() >= 3, "{context}");
+                        let count = (0..chunks_max).take_while(|index| read(index)).count();
+                        assert!(count as u64 >= chunks_max.min(3), "{context}");
                         store.remove_reader(QueryId(id));
                     }
                     // The flow is above its share, so its query fails when space runs out.
@@ -458,7 +475,8 @@ fn team_below_its_share_loses_no_result() {
         }
         assert_eq!(lost_results, 0, "out of 3400 small results; {context}");
         assert!(store.counters().evictions > 0 || on_disk > 1_000, "{context}");
-        assert!(on_disk == 0 || store.counters().disk_bytes_peak > 0, "{context}");
+        // Only results with unread rows stay long enough to be spilled.
+        assert!(on_disk == 0 || chunks_max == u64::MAX || store.counters().disk_bytes_peak > 0, "{context}");
     }
 }
 
