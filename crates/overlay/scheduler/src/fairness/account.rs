@@ -125,6 +125,15 @@ impl Account {
         self.flows.get(flow).and_then(|account| account.short_by_client.get(&client)).copied().unwrap_or(0)
     }
 
+    /// Returns how many of the flow's queries cost as much as one of the costliest flow that is running any, by their
+    /// averages. It is at least 1, and 1 until a query of `flow` has finished.
+    pub fn cost_ratio(&self, flow: &Flow) -> usize {
+        let Some(own_cost) = self.flows.get(flow).and_then(|account| account.cost_per_query) else { return 1 };
+        let running = self.flows.values().filter(|account| account.running > 0);
+        let highest_cost = running.filter_map(|account| account.cost_per_query).fold(own_cost, f64::max);
+        ((highest_cost / own_cost) as usize).max(1)
+    }
+
     /// Returns the total CPU time charged to the flow.
     pub fn charged(&self, flow: &Flow) -> Duration {
         self.flows.get(flow).map_or(Duration::ZERO, |account| account.charged)

@@ -13,6 +13,10 @@
 //! one more query starts, so a flow whose queries wait for other resources gets as many permits as it needs. The
 //! strategy is work-conserving: queries wait only while every core is busy.
 //!
+//! Beside costly queries, a cheap one spends most of its time waiting for threads that the CPU scheduler does not order,
+//! such as those of I/O. A few at a time could then not keep up with their arrivals, although their flow is far below its
+//! share. The limit is therefore multiplied by the [ratio of the costs](Account::cost_ratio), up to [`COST_RATIO_MAX`].
+//!
 //! A client with no running query may start one in addition, up to twice that limit per flow. The CPU scheduler favors
 //! the least served client, so its short query is served immediately instead of waiting behind another client's
 //! queries. A client that uses a new name for each query can at most double its concurrency.
@@ -68,6 +72,10 @@ const DUE_AFTER_MAX: Duration = Duration::from_secs(5);
 /// finish later, and their rows would use more memory.
 const QUERIES_PER_CORE: usize = 2;
 
+/// The greatest factor by which a flow of cheap queries runs more of them. The cost is an average of earlier queries, so a
+/// higher value would let a flow start many large queries after small ones.
+const COST_RATIO_MAX: usize = 4;
+
 /// The factor by which a flow may exceed its concurrency so that each of its clients has one running query. With a
 /// higher value, a team with many clients would run all their queries slowly. With a lower value, a client's short
 /// query would wait for the scans of its teammates.
@@ -86,7 +94,7 @@ impl Fairness for FairQueue {
     }
 
     fn may_start(&self, flow: &Flow, client: u64, account: &Account, limits: &FairnessLimits) -> bool {
-        let has_capacity = limits.is_core_idle || account.short_queries(flow) < QUERIES_PER_CORE * limits.cores;
+        let has_capacity = limits.is_core_idle || account.short_queries(flow) < concurrency(flow, account, limits);
         let is_useful = has_capacity || account.short_queries_of_client(flow, client) == 0;
         is_useful && self.may_any_start(flow, account, limits)
     }
@@ -96,7 +104,8 @@ impl Fairness for FairQueue {
         let reserved_for_others = limits.concurrent_max.saturating_sub(limits.team_concurrent_max);
         let is_within_lead = || account.has_long_query() || account.lead(flow) <= LEAD_MAX;
         let is_useful = limits.is_core_idle
-            || (account.short_queries(flow) < NEW_CLIENT_FACTOR * QUERIES_PER_CORE * limits.cores && is_within_lead());
+            || (account.short_queries(flow) < NEW_CLIENT_FACTOR * concurrency(flow, account, limits)
+                && is_within_lead());
         is_useful
             && free_permits > 0
             && account.running_in(flow) * reserved_for_others < free_permits * limits.team_concurrent_max
@@ -166,6 +175,11 @@ impl Fairness for FairQueue {
     }
 }
 
+/// Returns the number of short queries that a flow runs while all cores are busy.
+fn concurrency(flow: &Flow, account: &Account, limits: &FairnessLimits) -> usize {
+    QUERIES_PER_CORE * limits.cores * account.cost_ratio(flow).min(COST_RATIO_MAX)
+}
+
 #[cfg(test)]
 mod tests {
     use overlay_core::moment::Moment;
@@ -202,6 +216,39 @@ mod tests {
         let cases = [(0, 60, true), (3, 0, true), (3, 30, true), (4, 0, false), (4, 30, false)];
         check_starts(&FairQueue, with_busy_cores(limits(100, 60)), &cases);
         check_starts(&FairQueue, with_busy_cores(limits(3, 3)), &[(2, 0, true), (3, 0, false), (2, 1, false)]);
+    }
+
+    /// Returns how many queries a flow starts on two busy cores, if its queries have cost `own_ms`, and another flow is
+    /// running `other_count` that have cost `other_ms`.
+    fn started_beside(own_ms: u64, other_ms: u64, other_count: usize) -> usize {
+        let start = |account: &mut Account, name: &str| {
+            account.on_arrival(&share(name, 1));
+            account.on_start(&share(name, 1))
+        };
+        let mut account = Account::default();
+        for (name, cost_ms) in [("own", own_ms), ("other", other_ms)] {
+            let mut bill = start(&mut account, name);
+            account.charge(&mut bill, Cost::cpu(Duration::from_millis(cost_ms)), 1);
+            account.on_finish(bill);
+        }
+        for _ in 0..other_count {
+            start(&mut account, "other");
+        }
+        while FairQueue.may_start(&team("own"), 1, &account, &with_busy_cores(limits(100, 60))) {
+            start(&mut account, "own");
+        }
+        account.running_in(&team("own"))
+    }
+
+    #[test]
+    fn runs_more_cheap_queries_beside_costly_ones() {
+        assert_eq!(started_beside(10, 19, 1), 4);
+        assert_eq!(started_beside(10, 20, 1), 8);
+        assert_eq!(started_beside(1, 200, 1), 16, "the ratio is limited");
+        assert_eq!(started_beside(0, 200, 1), 16);
+        assert_eq!(started_beside(0, 0, 1), 4);
+        assert_eq!(started_beside(200, 1, 1), 4);
+        assert_eq!(started_beside(1, 200, 0), 4, "the other flow is idle");
     }
 
     #[test]
