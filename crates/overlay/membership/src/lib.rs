@@ -9,10 +9,12 @@
 //!
 //! State:
 //!
+//! - `cluster_id`: keeps other clusters out.
 //! - `local_state`: this node's own announcement.
 //! - `flooding`: link state and the announcements queued for each neighbour.
 //! - `routes`: the links on which those are sent at once, later or never.
 //! - `liveness`: which members are alive.
+//! - `leadership`: which member leads.
 //! - `member_table`: the members that joined at run time.
 //! - `tables`: the replica of the table catalog.
 //! - `access_tokens`: the replica of the access tokens.
@@ -57,6 +59,7 @@
 mod access_tokens;
 mod catalog;
 pub mod catalog_snapshot;
+mod cluster_id;
 pub mod context;
 mod fence;
 mod flooding;
@@ -64,6 +67,7 @@ mod inventories;
 pub mod join_tokens;
 pub mod key_rotation;
 pub mod known_hosts;
+mod leadership;
 mod lease;
 mod liveness;
 mod loads;
@@ -82,22 +86,21 @@ mod tables;
 pub mod token_authority;
 pub mod unassigned_days;
 
-use std::collections::BTreeSet;
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use access_tokens::TokenReplica;
 use flooding::NeighborTable;
 use inventories::InventoryStore;
-use overlay_cluster::consensus::{Consensus, Standing};
-use overlay_cluster::routing::announcements::{Announcement, Announcements, NodeState, ReceiveOutcome};
+use overlay_cluster::consensus::{Consensus, Ranking, Standing};
+use overlay_cluster::routing::announcements::{Announcement, Announcements, ReceiveOutcome};
 use overlay_cluster::routing::inventory::KnownPartition;
 use overlay_cluster::routing::placement::Placement;
-use overlay_cluster::routing::{LiveLoads, MemberRole, Topology, succession};
+use overlay_cluster::routing::succession::Candidacy;
+use overlay_cluster::routing::{LiveLoads, MemberRole, Topology};
 use overlay_config::Config;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
-use overlay_core::moment::Moment;
 use overlay_core::{NodeId, NodeInstance};
 use overlay_runtime::change_signal::ChangeSignal;
 use overlay_runtime::environment::WallClock;
@@ -110,6 +113,7 @@ use tokio::sync::{Notify, watch};
 
 pub use access_tokens::TokensHandle;
 pub use catalog::CatalogHandle;
+pub use cluster_id::stored_cluster_id;
 pub use flooding::OutgoingBatch;
 pub use inventories::has_stored_list;
 use lease::Lease;
@@ -167,7 +171,10 @@ struct MembershipState {
     sync: Synchronization,
     consensus: Consensus,
     /// The members in the order in which they should vote. Empty unless this node leads.
-    voter_ranking: Vec<NodeId>,
+    voter_ranking: Ranking,
+    candidacy: Candidacy,
+    /// The first available node in the succession, to which every node keeps a route. It is usually the Leader.
+    root: NodeId,
     lease: Lease,
     loads: LiveLoads,
 }
@@ -228,6 +235,13 @@ impl Membership {
         if state_dir.has_lost_state() || is_joining {
             ledger.standing = Standing::Recovering;
         }
+        // A lost id is learned from a neighbour, unless the admission has brought it.
+        let initial_id = if state_dir.has_lost_state() {
+            config.cluster_id
+        } else {
+            cluster_id::initial_cluster_id(&config, members.nodes())
+        };
+        ledger.cluster = ledger.cluster.or(initial_id);
         let topology = member_table::build_topology(&config, members.nodes(), &me, 0);
         let source_partitions = update_list(inventories.stored().reported_by(&me));
         let ids = topology.members.keys().cloned().collect();
@@ -248,7 +262,9 @@ impl Membership {
             readers: SnapshotReaders::default(),
             sync: Synchronization::new(nonce, now, Arc::clone(&wall_clock)),
             consensus: Consensus::new(nonce, config.write_mode, config.membership.voters, ledger),
-            voter_ranking: Vec::new(),
+            voter_ranking: Ranking::default(),
+            candidacy: Candidacy::default(),
+            root: me.clone(),
             lease: Lease::new(now),
             loads: LiveLoads::default(),
         };
@@ -349,46 +365,6 @@ impl Membership {
         self.leadership.subscribe()
     }
 
-    /// Determines the current Leader and adopts its placement.
-    fn follow_succession(&self, state: &mut MembershipState, now: Moment) {
-        let is_starting = now < state.liveness.grace_end();
-        let topology = self.topology();
-        state.liveness.update_unlinked(&topology, &state.announcements, now);
-        // Links come up one at a time during startup.
-        let mut excluded_nodes = if is_starting { BTreeSet::new() } else { state.liveness.unlinked_members(now) };
-        // A leaving node accepts no more writes, and another node completes its removal.
-        excluded_nodes.extend(member_table::leaving_members(state.members.nodes()).cloned());
-        let is_eligible = state.own.node_state() != NodeState::Draining && !excluded_nodes.contains(&self.me);
-        let own_incarnation = is_eligible.then_some(state.own.incarnation());
-        let successor = succession::leader(
-            &topology,
-            &self.me,
-            own_incarnation,
-            &state.announcements,
-            &excluded_nodes,
-            is_starting,
-        );
-        // A stopping node continues to lead if there is no other candidate.
-        let (id, incarnation) = successor.unwrap_or_else(|| (self.me.clone(), state.own.incarnation()));
-        let leader_announcement = state.announcements.get(&id).filter(|_| id != self.me);
-        if let Some(placement) = leader_announcement.and_then(|announcement| announcement.placement.clone()) {
-            self.adopt_placement(state, placement);
-        }
-        if id == self.me && !self.is_leader() {
-            state.sync.begin_term();
-            state.consensus.resign();
-        }
-        let leader = NodeInstance { id, incarnation };
-        self.leadership.send_if_modified(|current| {
-            if current.id != leader.id {
-                tracing::warn!(leader = %leader.id, before = %current.id, "the Leader changed");
-            }
-            let is_new = *current != leader;
-            *current = leader;
-            is_new
-        });
-    }
-
     /// Applies a neighbour's announcements, and forwards the new ones to the other neighbours.
     pub fn receive(&self, update: AnnouncementBatch) -> Result<AnnounceResponse, Failure> {
         let now = (self.clock)();
@@ -397,6 +373,7 @@ impl Membership {
         let mut is_incarnation_raised = false;
         let (incarnation, has_reconnected) = {
             let state = &mut *self.lock();
+            self.enter_cluster(state, update.cluster)?;
             let Some(has_reconnected) = state.neighbors.record_call(&update.from, now) else {
                 let message = format!("{} has no link to {}", self.me, update.from);
                 return Err(Failure::new(Reason::NotANeighbor, message).with_node(&self.me));

@@ -98,12 +98,16 @@ impl MembershipState {
 }
 
 impl Membership {
-    /// Updates the ledger from the announcements: a follower promises its Leader's ballot, and a Leader begins one.
+    /// Updates the ledger from the announcements: a follower promises its Leader's ballot, and a Leader begins one
+    /// once a quorum follows it.
     pub(crate) fn update_ledger(&self, state: &mut MembershipState, now: Moment) {
         state.learn_votes(None, now);
         let mut consensus = state.consensus.clone();
         if self.is_leader() {
-            consensus.lead(&state.view(|peer| peer.origin != self.me && state.sync.is_followed_by(peer)));
+            let mut followers = state.view(|peer| peer.origin == self.me || state.sync.is_followed_by(peer));
+            let is_quorum = consensus.is_quorum(&followers, |_| true);
+            followers.votes.remove(&self.me);
+            if is_quorum { consensus.lead(&followers) } else { consensus.stand_by(&followers) }
         } else {
             match state.announcements.get(&self.leader().id).filter(|leader| state.has_same_commits(leader)) {
                 Some(leader) => consensus.follow(&leader.sync.vote),
@@ -116,7 +120,9 @@ impl Membership {
     /// Takes the Leader's next step, and applies the change that it commits.
     pub(crate) fn advance_ledger(&self, state: &mut MembershipState, now: Moment) {
         let mut consensus = state.consensus.clone();
-        match consensus.advance(&state.deciding_view()) {
+        let view = state.deciding_view();
+        consensus.identify_cluster(&view);
+        match consensus.advance(&view) {
             Some(Change::Catalog(_)) => {
                 state.tables.commit();
                 state.sync.committed_at = now;
@@ -235,10 +241,9 @@ impl Membership {
         Err(Failure::new(Reason::Storage, message).with_node(&self.me))
     }
 
-    /// Describes the members that `view` lacks, and those in it that cannot vote.
+    /// Describes the voters that `view` lacks, and those in it that cannot vote.
     pub(crate) fn no_majority(&self, state: &MembershipState, view: &View) -> Failure {
-        let mut members = &state.consensus.voters(view) | &view.members;
-        members.retain(|id| state.takes_part(id));
+        let members = state.consensus.voters(view);
         let (present, absent): (Vec<&NodeId>, Vec<&NodeId>) =
             members.iter().partition(|id| view.votes.contains_key(**id));
         let recovering = present.iter().copied().filter(|id| !view.votes[id].ledger.can_vote()).collect();

@@ -10,7 +10,7 @@ use overlay_storage::LAYOUT_VERSION;
 /// Add a row for a wire change that nodes of the last release cannot handle. Also add one if a function changes its
 /// meaning, because plans refer to functions by name. A row needs a new release number in `Cargo.toml`,
 /// and a note in the changelog that upgrading needs a full stop.
-const PROTOCOLS: &[(u32, &str)] = &[(20, "0.2.0"), (21, "0.3.0"), (22, "0.4.0")];
+const PROTOCOLS: &[(u32, &str)] = &[(20, "0.2.0"), (21, "0.3.0"), (22, "0.4.0"), (23, "0.5.0")];
 
 /// The protocol version of this build.
 pub const PROTOCOL_VERSION: u32 = PROTOCOLS[PROTOCOLS.len() - 1].0;
@@ -21,7 +21,7 @@ const COMPATIBLE_SINCE: &str = PROTOCOLS[PROTOCOLS.len() - 1].1;
 
 /// The format of a node's directory that this build writes. It reads all formats from 1, that of release 0.2.0.
 /// `docs/reference/disk_formats.md#changing-a-format` states when to raise it.
-pub const STATE_FORMAT: u32 = 3;
+pub const STATE_FORMAT: u32 = 4;
 
 /// Takes the place of the protocol version in the name of the directory with the stored inventories and placement.
 /// Changing it discards them, so it does not follow [`PROTOCOL_VERSION`].

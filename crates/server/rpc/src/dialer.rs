@@ -47,19 +47,20 @@ impl Dialer {
             nonce: membership.nonce(),
             fingerprint: node.fingerprint.keys().clone(),
             kind: LinkKind::Configured,
+            cluster: None,
         };
         Dialer { routes: Routes::new(&membership, direct, key), membership, reversed, hello, faults }
     }
 
-    /// Returns a connector that reaches the address of every member to which links lead.
+    /// Returns a connector that reaches every member to which links lead, by its [`Membership::member_address`].
     pub fn member_connector(&self) -> SharedConnector {
-        self.routes.or_relayed(Arc::clone(&self.routes.direct))
+        Arc::new(self.routes.clone())
     }
 
     /// Returns a lazy connection for calls to any member.
     pub fn member(&self, id: &NodeId) -> PeerLink {
         let (connector, address, key) = self.connection_parts(id);
-        PeerLink::new(self.routes.or_relayed(connector), address, key)
+        PeerLink::new(self.routes.or_relayed(connector, id), address, key)
     }
 
     /// Returns the lazy connection of a link. The peer's address is looked up when the connection is dialled.
@@ -90,11 +91,12 @@ impl Dialer {
 
     /// Returns a handshake in the name of `id`, which any other process with that id rejects with `ID_IN_USE`.
     pub fn hello_as(&self, id: &NodeId) -> Hello {
-        Hello { process_id: id.clone(), ..self.hello.clone() }
+        Hello { process_id: id.clone(), ..self.hello(LinkKind::Configured) }
     }
 
     /// Returns this node's handshake for a link of the given kind.
     pub fn hello(&self, kind: LinkKind) -> Hello {
-        Hello { kind, incarnation: self.membership.instance().incarnation, ..self.hello.clone() }
+        let incarnation = self.membership.instance().incarnation;
+        Hello { kind, incarnation, cluster: self.membership.cluster_id(), ..self.hello.clone() }
     }
 }

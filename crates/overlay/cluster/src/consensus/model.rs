@@ -19,8 +19,10 @@ struct Cluster {
     /// The sets of nodes that a Leader may regard as leaving.
     leaving: &'static [&'static [usize]],
     /// The orders in which a Leader may prefer the nodes as voters, depending on which it regards as down.
-    rankings: Vec<[NodeId; NODES]>,
+    rankings: Vec<Ranking>,
     changes: u64,
+    /// Whether Leaders give the cluster an id.
+    identifies: bool,
     budget: Budget,
 }
 
@@ -57,6 +59,7 @@ enum Event {
         ranking: usize,
     },
     Propose,
+    Identify,
     Delay,
     LoseDisk,
 }
@@ -100,6 +103,7 @@ impl Model for Cluster {
             allow(Event::LoseDisk, state.budget.lost_disks > 0);
             allow(Event::Delay, state.budget.delayed_votes > 0);
             allow(Event::Propose, may_decide);
+            allow(Event::Identify, self.identifies);
             for leaving in self.leaving {
                 (0..self.rankings.len()).for_each(|ranking| allow(Event::Advance { leaving, ranking }, may_decide));
             }
@@ -125,6 +129,7 @@ impl Model for Cluster {
             }
             Event::Receive { from, follows } => {
                 let (from, vote) = from.map(|from| (from, before.nodes[from].vote(true))).or(before.delayed.clone())?;
+                node.adopt_cluster(vote.ledger.cluster);
                 node.learn(&vote.ledger, vote.ledger.proposal());
                 if follows {
                     node.follow(&vote);
@@ -140,6 +145,7 @@ impl Model for Cluster {
                     Stamp { counter: node.ledger.promised.round, writer: node.process.to_string().as_str().into() };
                 node.propose(stamp, &self.view(support, &[], 0));
             }
+            Event::Identify => node.identify_cluster(&self.view(support, &[], 0)),
             Event::Delay => {
                 state.budget.delayed_votes -= 1;
                 state.delayed = Some((me, node.vote(true)));
@@ -163,8 +169,18 @@ impl Model for Cluster {
             Property::always("one change per index", |_, state: &State| {
                 state.committed.iter().is_sorted_by(|a, b| a.0 < b.0)
             }),
-            Property::sometimes("a successor commits a write", |_, state: &State| {
-                state.committed.iter().any(|(_, change)| matches!(change, Change::Catalog(stamp) if stamp.counter > 0))
+            Property::always("one cluster id", |_, state: &State| {
+                BTreeSet::from_iter(state.nodes.iter().filter_map(|node| node.ledger.cluster)).len() <= 1
+            }),
+            Property::sometimes("all nodes get the id, if they may", |cluster: &Cluster, state: &State| {
+                !cluster.identifies || state.nodes.iter().all(|node| node.ledger.cluster.is_some())
+            }),
+            Property::sometimes("a successor commits a write", |cluster: &Cluster, state: &State| {
+                cluster.changes == 0
+                    || state
+                        .committed
+                        .iter()
+                        .any(|(_, change)| matches!(change, Change::Catalog(stamp) if stamp.counter > 0))
             }),
             Property::sometimes("the voters change, if they may", |cluster: &Cluster, state: &State| {
                 let initial = &cluster.ids[..cluster.voters];
@@ -180,26 +196,42 @@ impl Model for Cluster {
 
 const TAKEOVER: Budget = Budget { ballots: 1, lost_disks: 0, delayed_votes: 0 };
 
+fn ranking(ids: &[NodeId]) -> Ranking {
+    Ranking::new(ids, &BTreeMap::new(), |_| false)
+}
+
 fn three_voters(budget: Budget) -> Cluster {
     let ids = ["A", "B", "C"].map(NodeId::from);
-    let rankings = vec![ids.clone()];
+    let rankings = vec![ranking(&ids)];
     let mode = WriteMode::Majority;
-    Cluster { ids, mode, voters: NODES, voters_max: NODES, leaving: &[&[]], rankings, changes: 2, budget }
+    Cluster {
+        ids,
+        mode,
+        voters: NODES,
+        voters_max: NODES,
+        leaving: &[&[]],
+        rankings,
+        changes: 2,
+        identifies: false,
+        budget,
+    }
 }
 
 /// Returns a cluster in which only `voters` nodes vote, and each Leader may replace any of them at any time.
 fn replaced_voters(voters: usize, budget: Budget) -> Cluster {
-    let rankings = [["A", "B", "C"], ["B", "C", "A"], ["C", "A", "B"]].map(|ids| ids.map(NodeId::from)).into();
+    let rankings =
+        [["A", "B", "C"], ["B", "C", "A"], ["C", "A", "B"]].map(|ids| ranking(&ids.map(NodeId::from))).into();
     Cluster { voters, voters_max: voters, rankings, ..three_voters(budget) }
 }
 
-/// Checks stable voters, voters that leave, join or are replaced, and a lost disk.
+/// Checks stable voters, voters that leave, join or are replaced, a lost disk, and the choice of the cluster's id.
 fn check_scenarios(budget: Budget) {
     for cluster in [
         Cluster { changes: 3, ..three_voters(budget) },
         Cluster { leaving: &[&[], &[0], &[1, 2]], ..three_voters(budget) },
         Cluster { voters: 1, leaving: &[&[], &[0]], ..three_voters(budget) },
         three_voters(Budget { lost_disks: 1, ..budget }),
+        Cluster { changes: 0, identifies: true, ..three_voters(budget) },
         replaced_voters(1, budget),
         replaced_voters(2, budget),
         replaced_voters(2, Budget { lost_disks: 1, ..budget }),

@@ -9,12 +9,14 @@
 //! - Links and succession are functions of the table, so nodes with equal tables agree on both.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 
 use overlay_core::{Link, NodeId, Role, Team};
 use serde::{Deserialize, Serialize};
-use xxhash_rust::xxh3::xxh3_64;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::{MemberRole, Topology, rings};
+use crate::identity::ClusterId;
 
 /// The maximum number of joined members.
 pub const MEMBERS_MAX: usize = 2000;
@@ -53,6 +55,10 @@ pub struct JoinedNode {
     pub port: u16,
     /// The node's neighbors beyond those on the [`rings`]: the member through which it has joined, if it cannot dial the Leader.
     pub neighbors: Vec<NodeId>,
+    /// The address from which other members see the node's connections come, if that is not `host`. Nodes behind one router
+    /// fail together, and cannot be dialled from outside.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub router: Option<IpAddr>,
 }
 
 impl JoinedNode {
@@ -87,6 +93,11 @@ impl JoinedNodes {
         self.0.get(id).filter(|node| node.is_member())
     }
 
+    /// Returns the member that has taken over `id` from the node that was admitted at `admitted_ms`, if there is one.
+    pub fn replacement_of(&self, id: &NodeId, admitted_ms: u64) -> Option<&JoinedNode> {
+        self.member(id).filter(|node| node.admitted_ms > admitted_ms)
+    }
+
     /// Returns an entry in any state.
     pub fn get(&self, id: &NodeId) -> Option<&JoinedNode> {
         self.0.get(id)
@@ -109,6 +120,14 @@ impl JoinedNodes {
         }
         // Serialization cannot fail because all map keys are strings.
         serde_json::to_vec(self).map_or(0, |json| xxh3_64(&json))
+    }
+
+    /// Returns the id for a cluster whose state has format 3 or earlier, and therefore none. All members know the first
+    /// admission, so they agree without a message, even if some are dead.
+    pub fn first_admission_id(&self) -> Option<ClusterId> {
+        let admissions = self.0.iter().filter(|(_, node)| node.admitted_ms != 0);
+        let (admitted_ms, id) = admissions.map(|(id, node)| (node.admitted_ms, id)).min()?;
+        Some(ClusterId(xxh3_64_with_seed(id.as_str().as_bytes(), admitted_ms)))
     }
 
     /// Merges one entry; returns whether the table changed.
@@ -148,8 +167,9 @@ impl JoinedNodes {
 
     /// Builds the topology from the configured topology and this table.
     ///
-    /// Joined nodes follow the configured ones in the succession, oldest first, so that a join never changes the
-    /// Leader. No link is added between two configured nodes.
+    /// The table's members follow the configured ones in the succession: those behind a router last, and
+    /// otherwise the oldest first. They include the node with which the cluster began, which then has no role of its
+    /// own. No link is added between two configured nodes.
     pub fn extend_topology(&self, configured: &Topology, version: u64) -> Topology {
         let mut members = configured.members.clone();
         // Of the configured nodes, only the founding node, which has the Leader role, can be removed through this
@@ -158,10 +178,10 @@ impl JoinedNodes {
         let mut succession = configured.succession.clone();
         succession.retain(|id| self.member(id).is_none());
         let mut joined_members: Vec<(&NodeId, &JoinedNode)> = self.members().collect();
-        joined_members.sort_by_key(|(id, node)| (node.admitted_ms, *id));
+        joined_members.sort_by_key(|(id, node)| (node.router.is_some(), node.admitted_ms, *id));
         for (id, node) in &joined_members {
             let member = MemberRole { team: node.team.clone(), role: Role::Worker, holds_data: true };
-            members.entry((*id).clone()).or_insert(member);
+            members.insert((*id).clone(), member);
             succession.push((*id).clone());
         }
 
@@ -198,7 +218,16 @@ mod tests {
     fn node(admitted_ms: u64, state: JoinState) -> JoinedNode {
         let team = "green".into();
         let host = "10.0.0.7".into();
-        JoinedNode { admitted_ms, version: 0, state, team, host, port: 60_051, neighbors: vec!["gone".into()] }
+        JoinedNode {
+            admitted_ms,
+            version: 0,
+            state,
+            team,
+            host,
+            port: 60_051,
+            neighbors: vec!["gone".into()],
+            router: None,
+        }
     }
 
     fn single_node_topology(id: &str) -> Topology {
@@ -263,6 +292,34 @@ mod tests {
         let topology = joined.extend_topology(&configured, 4);
         assert_eq!(join_ids(&topology.succession, " "), "e c b a");
         assert_eq!(topology.links.links().count(), 6);
+    }
+
+    #[test]
+    fn first_node_is_an_ordinary_member_and_those_behind_routers_come_last() {
+        let mut joined = JoinedNodes::default();
+        let router = Some(IpAddr::from([203, 0, 113, 1]));
+        for (admitted_ms, id, router) in [(0, "first", router), (1, "home", router), (2, "hub", None)] {
+            joined.update(id.into(), 9, JoinedNode { router, ..node(admitted_ms, JoinState::Member) });
+        }
+        let topology = joined.extend_topology(&single_node_topology("first"), 1);
+        assert_eq!(join_ids(&topology.succession, " "), "hub first home");
+        assert!(topology.members.values().all(|member| member.role == Role::Worker));
+    }
+
+    #[test]
+    fn members_of_an_earlier_format_derive_one_id_whatever_they_have_missed() {
+        let id_of = |entries: &[(&str, u64, JoinState)]| {
+            let mut table = JoinedNodes::default();
+            entries
+                .iter()
+                .for_each(|(id, admitted_ms, state)| table.update((*id).into(), 9, node(*admitted_ms, *state)));
+            table.first_admission_id()
+        };
+        let first = ("N1", 0, JoinState::Member);
+        let early = id_of(&[("N2", 5, JoinState::Member)]);
+        assert!(early.is_some() && id_of(&[first]).is_none());
+        assert_eq!(id_of(&[first, ("N2", 5, JoinState::Left), ("N3", 7, JoinState::Member)]), early);
+        assert_ne!(id_of(&[first, ("N2", 6, JoinState::Member)]), early);
     }
 
     #[test]

@@ -27,7 +27,7 @@ use overlay_core::{NodeId, PartitionId, Team};
 use overlay_membership::Membership;
 use overlay_membership::context::NodeContext;
 use overlay_rpc::dialer::Dialer;
-use overlay_transport::services::{Hello, LeaveOutcome};
+use overlay_transport::services::LeaveOutcome;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -242,10 +242,8 @@ impl DepartureManager {
             return Some(self.data.iter().flat_map(|data| data.replicas().ids()).collect());
         }
         let link = self.dialer.member(id);
-        // Another node may have taken over the address of a dead one. To check, send a handshake under the member's own
-        // id: the member rejects it, and the rejection names the node that responded.
-        let rejection = link.hello(Hello { nonce: 0, ..self.dialer.hello_as(id) }, CALL_TIMEOUT).await.err()?;
-        if rejection.node.as_ref() != Some(id) {
+        // Another node may have taken over the address of a dead one.
+        if !self.node.membership.is_member(id, &link.identify(CALL_TIMEOUT).await.ok()?) {
             return None;
         }
         Some(link.list_replicas(CALL_TIMEOUT).await.ok()?.into_iter().collect())
@@ -419,7 +417,7 @@ impl<'a> Handover<'a> {
             let team = founder.team.clone();
             let host = founder.host.clone();
             let port = founder.port;
-            JoinedNode { admitted_ms: 0, version: 0, state, team, host, port, neighbors: Vec::new() }
+            JoinedNode { admitted_ms: 0, version: 0, state, team, host, port, neighbors: Vec::new(), router: None }
         });
         membership.update_member(self.id.clone(), JoinedNode { state, ..entry })
     }
@@ -435,11 +433,12 @@ impl Drop for Handover<'_> {
             !active_handovers.contains(self.id)
         };
         let membership = self.membership();
-        if is_last && membership.is_leader() && membership.joined_nodes().has_state(self.id, JoinState::Leaving) {
-            let is_founder = membership.config().leader().id == *self.id;
-            if let Err(error) = self.set_state(if is_founder { JoinState::Configured } else { JoinState::Member }) {
-                tracing::warn!(id = %self.id, %error, "the handover could not be cancelled");
-            }
+        if is_last
+            && membership.is_leader()
+            && membership.joined_nodes().has_state(self.id, JoinState::Leaving)
+            && let Err(error) = self.set_state(JoinState::Member)
+        {
+            tracing::warn!(id = %self.id, %error, "the handover could not be cancelled");
         }
     }
 }
