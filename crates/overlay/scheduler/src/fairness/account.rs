@@ -39,12 +39,17 @@ const LINGER_TIME: Duration = Duration::from_millis(50);
 /// several times the throttling threshold of the `fair_queue` strategy.
 const LAG_MAX: Duration = Duration::from_millis(500);
 
+/// How long a flow counts as active after a query. A flow of cheap queries has none most of the time.
+const ACTIVE_TIME: Duration = Duration::from_secs(1);
+
 /// The running queries and accumulated cost of all flows.
 #[derive(Default)]
 pub struct Account {
     flows: BTreeMap<Flow, FlowAccount>,
     flow_level: Level<Flow, Level<u64>>,
     running: usize,
+    /// The time of the last call of [`Account::expire`].
+    now: Moment,
 }
 
 /// The account of one flow.
@@ -65,6 +70,7 @@ struct FlowAccount {
     /// Moving averages of the cost per query and per row, in nanoseconds. `None` until a query has finished.
     cost_per_query: Option<f64>,
     cost_per_row: Option<f64>,
+    last_finished_at: Moment,
 }
 
 impl FlowAccount {
@@ -134,6 +140,17 @@ impl Account {
         ((highest_cost / own_cost) as usize).max(1)
     }
 
+    /// Returns whether another flow is active, has received less service than `flow`, and has queries that are at least
+    /// `ratio` times cheaper on average.
+    pub fn leads_cheaper_flow(&self, flow: &Flow, ratio: usize) -> bool {
+        let Some(own_cost) = self.flows.get(flow).and_then(|account| account.cost_per_query) else { return false };
+        self.flows.iter().any(|(other, account)| {
+            account.cost_per_query.is_some_and(|cost| cost * ratio as f64 <= own_cost)
+                && (account.running > 0 || self.now.since(account.last_finished_at) < ACTIVE_TIME)
+                && self.flow_level.time(other) < self.flow_level.time(flow)
+        })
+    }
+
     /// Returns the total CPU time charged to the flow.
     pub fn charged(&self, flow: &Flow) -> Duration {
         self.flows.get(flow).map_or(Duration::ZERO, |account| account.charged)
@@ -196,8 +213,9 @@ impl Account {
         }
     }
 
-    /// Removes lingering work whose grace period has ended.
+    /// Advances the time, and removes lingering work whose grace period has ended.
     pub(crate) fn expire(&mut self, now: Moment) {
+        self.now = now;
         let take_expired = |account: &mut FlowAccount| account.lingering.take_if(|(_, until)| *until <= now);
         while let Some((share, _)) = self.flows.values_mut().find_map(take_expired) {
             self.remove_result_work(&share);
@@ -280,6 +298,7 @@ impl Account {
         let QueryBill { share, cpu, rows_scanned, is_long, .. } = bill;
         let account = self.flows.get_mut(&share.flow).expect(FLOW_IS_REGISTERED);
         account.running -= 1;
+        account.last_finished_at = self.now;
         if !is_long {
             account.remove_short(share.client);
         }

@@ -13,10 +13,6 @@
 //! one more query starts, so a flow whose queries wait for other resources gets as many permits as it needs. The
 //! strategy is work-conserving: queries wait only while every core is busy.
 //!
-//! Beside costly queries, a cheap one spends most of its time waiting for threads that the CPU scheduler does not order,
-//! such as those of I/O. A few at a time could then not keep up with their arrivals, although their flow is far below its
-//! share. The limit is therefore multiplied by the [ratio of the costs](Account::cost_ratio), up to [`COST_RATIO_MAX`].
-//!
 //! A client with no running query may start one in addition, up to twice that limit per flow. The CPU scheduler favors
 //! the least served client, so its short query is served immediately instead of waiting behind another client's
 //! queries. A client that uses a new name for each query can at most double its concurrency.
@@ -28,6 +24,16 @@
 //! With several nodes, the core count is that of the largest node, because a query runs on all nodes concurrently. One
 //! more query starts while the nodes have fewer jobs than cores in total. This is inferred from their responses and is
 //! less exact, but it prevents one flow from saturating the links and delaying other flows.
+//!
+//! # Cheap queries beside costly ones
+//!
+//! The CPU scheduler does not order the I/O threads, which relay the rows of all running queries in turn. A cheap query
+//! passes through them several times, so its latency grows with the number of costly queries. Two rules apply:
+//!
+//! - A flow that [leads](Account::leads_cheaper_flow) one with much cheaper queries runs only one query per core, whatever
+//!   its clients. An idle core still starts another.
+//! - The limit of the cheaper flow is multiplied by the [ratio of the costs](Account::cost_ratio). Its queries mostly wait,
+//!   so a few at a time could not keep up with their arrivals.
 //!
 //! # Throttling flows that are ahead
 //!
@@ -73,7 +79,7 @@ const DUE_AFTER_MAX: Duration = Duration::from_secs(5);
 const QUERIES_PER_CORE: usize = 2;
 
 /// The greatest factor by which a flow of cheap queries runs more of them. The cost is an average of earlier queries, so a
-/// higher value would let a flow start many large queries after small ones.
+/// higher value would let a flow start many large queries after small ones. From this ratio on, the costly flow runs fewer.
 const COST_RATIO_MAX: usize = 4;
 
 /// The factor by which a flow may exceed its concurrency so that each of its clients has one running query. With a
@@ -103,9 +109,11 @@ impl Fairness for FairQueue {
         let free_permits = limits.concurrent_max.saturating_sub(account.total_running());
         let reserved_for_others = limits.concurrent_max.saturating_sub(limits.team_concurrent_max);
         let is_within_lead = || account.has_long_query() || account.lead(flow) <= LEAD_MAX;
-        let is_useful = limits.is_core_idle
-            || (account.short_queries(flow) < NEW_CLIENT_FACTOR * concurrency(flow, account, limits)
-                && is_within_lead());
+        let short_queries_max = match account.leads_cheaper_flow(flow, COST_RATIO_MAX) {
+            true => limits.cores,
+            false => NEW_CLIENT_FACTOR * concurrency(flow, account, limits),
+        };
+        let is_useful = limits.is_core_idle || (account.short_queries(flow) < short_queries_max && is_within_lead());
         is_useful
             && free_permits > 0
             && account.running_in(flow) * reserved_for_others < free_permits * limits.team_concurrent_max
@@ -185,8 +193,8 @@ mod tests {
     use overlay_core::moment::Moment;
 
     use super::*;
-    use crate::fairness::Cost;
     use crate::fairness::tests::{account_with_running, check_starts, limits, share, team, with_busy_cores};
+    use crate::fairness::{Cost, QueryBill};
 
     #[test]
     fn flow_stops_at_its_limit_and_leaves_permits_for_new_flows() {
@@ -218,26 +226,60 @@ mod tests {
         check_starts(&FairQueue, with_busy_cores(limits(3, 3)), &[(2, 0, true), (3, 0, false), (2, 1, false)]);
     }
 
-    /// Returns how many queries a flow starts on two busy cores, if its queries have cost `own_ms`, and another flow is
-    /// running `other_count` that have cost `other_ms`.
-    fn started_beside(own_ms: u64, other_ms: u64, other_count: usize) -> usize {
-        let start = |account: &mut Account, name: &str| {
-            account.on_arrival(&share(name, 1));
-            account.on_start(&share(name, 1))
-        };
+    fn start(account: &mut Account, share: &Share) -> QueryBill {
+        account.on_arrival(share);
+        account.on_start(share)
+    }
+
+    /// Returns an account in which the flows `own` and `other` have each finished one query of the given cost.
+    fn account_with_costs(own_ms: u64, other_ms: u64) -> Account {
         let mut account = Account::default();
         for (name, cost_ms) in [("own", own_ms), ("other", other_ms)] {
-            let mut bill = start(&mut account, name);
+            let mut bill = start(&mut account, &share(name, 1));
             account.charge(&mut bill, Cost::cpu(Duration::from_millis(cost_ms)), 1);
             account.on_finish(bill);
         }
+        account
+    }
+
+    /// Returns how many queries one client starts on two busy cores, if its flow's have cost `own_ms`, and another flow is
+    /// running `other_count` that have cost `other_ms`.
+    fn started_beside(own_ms: u64, other_ms: u64, other_count: usize) -> usize {
+        let mut account = account_with_costs(own_ms, other_ms);
+        account.expire(Moment::after(Duration::from_secs(60)));
         for _ in 0..other_count {
-            start(&mut account, "other");
+            start(&mut account, &share("other", 1));
         }
         while FairQueue.may_start(&team("own"), 1, &account, &with_busy_cores(limits(100, 60))) {
-            start(&mut account, "own");
+            start(&mut account, &share("own", 1));
         }
         account.running_in(&team("own"))
+    }
+
+    #[test]
+    fn runs_one_costly_query_per_core_while_a_cheap_flow_is_active_and_behind() {
+        // Each query has a client of its own.
+        let started = |mut account: Account, limits| {
+            let mut client = 0;
+            while FairQueue.may_start(&team("own"), client, &account, &limits) {
+                start(&mut account, &share("own", client));
+                client += 1;
+            }
+            client
+        };
+        let busy = with_busy_cores(limits(100, 60));
+        assert_eq!(started(account_with_costs(40, 10), busy), 2);
+        assert_eq!(started(account_with_costs(39, 10), busy), 8);
+        assert_eq!(started(account_with_costs(40, 10), limits(100, 60)), 60, "a core is idle");
+
+        let mut inactive = account_with_costs(40, 10);
+        inactive.expire(Moment::after(Duration::from_secs(1)));
+        assert_eq!(started(inactive, busy), 8);
+
+        let mut ahead = account_with_costs(40, 10);
+        start(&mut ahead, &share("other", 1));
+        ahead.charge_flow(&share("other", 1), Cost::cpu(Duration::from_secs(1)));
+        assert_eq!(started(ahead, busy), 8);
     }
 
     #[test]
@@ -247,7 +289,7 @@ mod tests {
         assert_eq!(started_beside(1, 200, 1), 16, "the ratio is limited");
         assert_eq!(started_beside(0, 200, 1), 16);
         assert_eq!(started_beside(0, 0, 1), 4);
-        assert_eq!(started_beside(200, 1, 1), 4);
+        assert_eq!(started_beside(30, 10, 1), 4);
         assert_eq!(started_beside(1, 200, 0), 4, "the other flow is idle");
     }
 
