@@ -99,7 +99,7 @@ impl Host {
         });
     }
 
-    /// Waits until `members` nodes are ready and each partition has two replicas.
+    /// Waits until `members` nodes are ready and each partition has two replicas. Of three, all must vote.
     #[track_caller]
     fn wait_until_replicated(&self, members: usize) {
         eventually("all nodes are ready and all partitions are replicated", || {
@@ -107,7 +107,9 @@ impl Host {
             let status: Value = serde_json::from_str(&status.stdout_text()).ok()?;
             let nodes = status["members"].as_array()?;
             let days = status["partitions"].as_array()?;
-            let is_ready = nodes.iter().filter(|node| node["state"] == "ready").count() == members;
+            let ready = Vec::from_iter(nodes.iter().filter(|node| node["state"] == "ready"));
+            let is_ready =
+                ready.len() == members && (members != 3 || ready.iter().all(|node| node["is_voter"] == true));
             let is_replicated = days
                 .iter()
                 .all(|day| day["replica_nodes"].as_array().is_some_and(|replica_nodes| replica_nodes.len() == 2));

@@ -169,12 +169,15 @@ async fn different_statement_reuses_cached_scan() {
 #[cfg_attr(windows, ignore = "needs the host cache")]
 #[cfg_attr(not(windows), ignore = "long")]
 async fn cached_result_of_a_minority_is_marked_as_stale() {
-    let mut cluster = start_with_host_cache().await;
+    // With two replicas, B has all rows of the green team.
+    let setup = Setup { replicas: json!(2), ..Setup::default() };
+    let settings = json!({ "bytes_max": "64MiB" });
+    let mut cluster = Cluster::start_with_overrides(setup, |config| config["host_cache"] = settings).await;
     let cache = host_cache::open(&parse_config(&cluster.config_json)).expect("the host cache is enabled");
     let spec = range(&OracleQuery { dates: Some(("2020-08-17", "2020-08-18")), ..OracleQuery::default() });
     let current = run_query(&cluster, &spec).await;
     assert_eq!(current.footer.stale, None);
-    ["D", "E", "F"].into_iter().for_each(|id| cluster.kill(id));
+    ["C", "D", "E", "F"].into_iter().for_each(|id| cluster.kill(id));
     wait_until("the lease ends", async || {
         let result = run_query(&cluster, &spec).await;
         assert_same(&result.rows, &current.rows, "without a majority");

@@ -258,7 +258,7 @@ fn unreachable_log_is_reported_until_a_copy_returns() {
     cluster.sim.bounce("b");
     cluster.advance(15);
     // The rows of the gap supply missing values, and revert no later write.
-    assert_eq!(cluster.query("b", "SELECT s, v, w FROM t").unwrap(), "x|1|null y|3|3 z|1|4");
+    assert_eq!(cluster.query("d", "SELECT s, v, w FROM t").unwrap(), "x|1|null y|3|3 z|1|4");
 }
 
 /// Replaces the bytes of the only segment on a host by the result of `damage`, or deletes it if there is none.
