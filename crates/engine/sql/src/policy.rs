@@ -17,7 +17,8 @@ use datafusion::logical_expr::{
 };
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast;
-use datafusion::sql::sqlparser::tokenizer::TokenWithSpan;
+use datafusion::sql::sqlparser::keywords::Keyword;
+use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan};
 use overlay_core::api::request::Dialect;
 use overlay_core::pinned_table::PinnedTable;
 
@@ -63,6 +64,8 @@ fn parse_checked(
 ) -> Result<Statement, SqlRejection> {
     hints.extract(&mut tokens);
     let uses_catalog = dialect == Dialect::Postgres && postgres::uses_catalog(&tokens);
+    let has = |keyword| tokens.iter().any(|token| matches!(&token.token, Token::Word(word) if word.keyword == keyword));
+    let has_merged_columns = has(Keyword::FULL) && has(Keyword::USING);
     let parse = |sql: &str, mut tokens: Vec<TokenWithSpan>| -> Result<VecDeque<Statement>, SqlRejection> {
         if uses_catalog {
             postgres::rewrite_tokens(&mut tokens);
@@ -100,6 +103,10 @@ fn parse_checked(
         }
         expanded_size::check(query, tables)?;
         statement::rewrite(query, tables)?;
+        // Each reference to the column of `FULL JOIN … USING` has become a call, in which earlier ones may be nested.
+        if has_merged_columns {
+            expanded_size::check(query, tables)?;
+        }
     }
     Ok(statement)
 }

@@ -142,6 +142,8 @@ pub enum SqlRejection {
          ON"
     )]
     AmbiguousUsingColumn(String),
+    #[error("column name {0:?} appears more than once in USING; list it once")]
+    RepeatedUsingColumn(String),
     #[error("NATURAL RIGHT JOIN and NATURAL FULL JOIN are not supported; list the columns with USING")]
     NaturalJoin,
     #[error(
@@ -201,6 +203,7 @@ impl SqlRejection {
             SqlRejection::Syntax(_) => SqlState::SyntaxError,
             SqlRejection::FunctionArguments(_) => SqlState::UndefinedFunction,
             SqlRejection::AmbiguousKey(_) | SqlRejection::AmbiguousUsingColumn(_) => SqlState::AmbiguousColumn,
+            SqlRejection::RepeatedUsingColumn(_) => SqlState::DuplicateColumn,
             SqlRejection::NoSuchWindow(_) => SqlState::UndefinedObject,
             SqlRejection::WindowOverride(_) => SqlState::WindowingError,
             SqlRejection::ViewCycle(..) => SqlState::InvalidObjectDefinition,

@@ -281,6 +281,18 @@ mod tests {
     }
 
     #[test]
+    fn limits_merged_columns_of_joins() {
+        let joins = |kinds: &[&str]| {
+            let joins =
+                (1..TABLES_MAX).zip(kinds.iter().cycle()).map(|(n, kind)| format!(" {kind} JOIN t a{n} USING (n)"));
+            parse(&format!("SELECT n FROM t{}", joins.collect::<String>()), &[])
+        };
+        assert!(joins(&["FULL"]).is_ok());
+        assert!(matches!(joins(&["FULL", "LEFT"]), Err(SqlRejection::TooManyCopies(_))));
+        assert!(matches!(parse("SELECT 1 FROM a JOIN b USING (n, N)", &[]), Err(SqlRejection::RepeatedUsingColumn(_))));
+    }
+
+    #[test]
     fn rejects_window_that_uses_itself() {
         let parsed = parse("SELECT rank() OVER w FROM t WINDOW w AS (ORDER BY rank() OVER w)", &[]);
         assert!(matches!(parsed, Err(SqlRejection::Unsupported { .. })));

@@ -9,6 +9,7 @@
 //! DataFusion also fails if the two columns have different types, because the required cast is not a column. Once all
 //! names are resolved, every USING therefore becomes ON.
 
+use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
 use arrow::datatypes::DataType;
@@ -27,8 +28,8 @@ use crate::ast_walk;
 use crate::rejection::SqlRejection;
 use crate::semantics::join_columns;
 use crate::syntax::column_scope::{ASOF_MARKER, NamedQueries, normalize_ident, table_name, tables_of};
-use crate::syntax::function_call::call;
-use crate::syntax::subqueries::binary;
+use crate::syntax::function_call::{arguments, call};
+use crate::syntax::subqueries::{binary, combine_balanced};
 
 /// A merged column and the expression that it expands to.
 struct UsingColumn {
@@ -246,6 +247,10 @@ fn merged_columns(from: &mut TableWithJoins, has_wildcard: bool) -> Result<Vec<U
             JoinConstraint::Natural if is_right || is_full => return Err(SqlRejection::NaturalJoin),
             _ => continue,
         };
+        let mut listed = BTreeSet::new();
+        if let Some(name) = names.iter().find(|name| !listed.insert(normalize_ident(name))) {
+            return Err(SqlRejection::RepeatedUsingColumn(name.value.clone()));
+        }
         let is_merged = |name: &Ident| find_merged_column(&merged, name).is_some();
         let reused_name = names.iter().find(|name| is_merged(name)).cloned();
         let is_plain = !is_right && !is_full && merged.iter().all(|column| !column.differs_from_left);
@@ -273,7 +278,7 @@ fn merged_columns(from: &mut TableWithJoins, has_wildcard: bool) -> Result<Vec<U
             conditions.push(binary(left.clone(), BinaryOperator::Eq, right.clone()));
             let value = match (is_right, is_full) {
                 (true, _) => in_common_type(right, left),
-                (_, true) => call("coalesce", vec![left, right]),
+                (_, true) => coalesce(left, right),
                 _ => in_common_type(left, right),
             };
             merged.push(UsingColumn { name, value, differs_from_left: already_differs || is_right || is_full });
@@ -282,12 +287,23 @@ fn merged_columns(from: &mut TableWithJoins, has_wildcard: bool) -> Result<Vec<U
         if let (true, Some(Expr::BinaryOp { op, .. })) = (join.global, conditions.last_mut()) {
             *op = BinaryOperator::GtEq;
         }
-        let both = |left, right| binary(left, BinaryOperator::And, right);
-        if let (Some(_), false, Some(condition)) = (reused_name, keeps_using, conditions.into_iter().reduce(both)) {
+        let condition = combine_balanced(conditions, &BinaryOperator::And);
+        if let (Some(_), false, Some(condition)) = (reused_name, keeps_using, condition) {
             *constraint = JoinConstraint::On(condition);
         }
     }
     Ok(merged)
+}
+
+/// Returns the merged column of a FULL JOIN. The call after an earlier one is extended, because the planner doubles the
+/// first argument of each.
+fn coalesce(left: Expr, right: Expr) -> Expr {
+    let mut values = match &left {
+        Expr::Function(earlier) => arguments(earlier).into_iter().cloned().collect(),
+        _ => vec![left],
+    };
+    values.push(right);
+    call("coalesce", values)
 }
 
 /// An internal operator that cannot be written in SQL. It returns the left operand in the common type of both operands.
