@@ -137,6 +137,11 @@ async fn no_statement_of_the_maximum_length_ends_a_node() {
     for form in selects.chain(statements.iter().filter(|form| !form.contains('§')).map(ToString::to_string)) {
         let _ = node.run(&form, longest(&form), DEADLINE / 4).await;
     }
+    // Each link of these chains becomes a subquery.
+    for form in ["SELECT 0 a« UNION BY NAME SELECT 1 a①»", "SELECT * FROM t« PIVOT (max(n) FOR s IN ('a' n, 'b' s))»"]
+    {
+        let _ = node.run(form, largest(form, longest(form), |text| parse(text, &[]).is_ok()), DEADLINE).await;
+    }
     // These are within all limits.
     for (form, count) in [
         ("WITH c0 AS (SELECT n FROM t)«,c① AS (SELECT n-n n FROM c⓪)» SELECT sum(n) FROM cⓝ", 34),

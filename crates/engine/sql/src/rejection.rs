@@ -21,6 +21,8 @@ pub const LIST_ITEMS_MAX: usize = 2048;
 /// The maximum nesting depth of queries after WITH queries and views are inlined. The planner and the running plan
 /// recurse several times for each.
 pub const QUERY_DEPTH_MAX: u64 = 256;
+/// The maximum nesting depth of WITH queries in the definitions of others. DataFusion visits each definition twice.
+pub const WITH_NESTING_MAX: usize = 8;
 /// The maximum number of table references after every WITH query is inlined. Typical queries join only a few tables.
 pub const TABLES_MAX: u64 = 64;
 /// The maximum number of stored views that a statement reads, directly or through other views.
@@ -71,6 +73,10 @@ pub enum SqlRejection {
          so store a part with CREATE TABLE AS"
     )]
     QueriesTooDeep(u64),
+    #[error(
+        "WITH queries are defined within each other more than {WITH_NESTING_MAX} levels deep; list them in one WITH"
+    )]
+    WithTooDeep,
     #[error(
         "the type of column {0:?} has more than {SQL_NESTING_MAX} levels or {LIST_ITEMS_MAX} parts; use rows instead of \
          nested values"
@@ -213,6 +219,7 @@ impl SqlRejection {
             | SqlRejection::TooAmbiguous
             | SqlRejection::TooManyColumns(_)
             | SqlRejection::QueriesTooDeep(_)
+            | SqlRejection::WithTooDeep
             | SqlRejection::TypeTooLarge(_) => SqlState::ProgramLimitExceeded,
             _ => return None,
         })

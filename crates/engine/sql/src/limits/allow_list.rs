@@ -105,6 +105,20 @@ pub fn overlay_scalar_functions() -> impl Iterator<Item = Arc<ScalarUDF>> {
         .chain(crate::postgres::functions::all())
 }
 
+/// Returns whether `name` is a second name of one of DataFusion's functions, such as `pow` for `power`.
+pub(super) fn is_alias(name: &str) -> bool {
+    static NAMES: LazyLock<HashSet<String>> = LazyLock::new(|| {
+        let mut names = HashSet::new();
+        names.extend(Defaults::default_scalar_functions().iter().flat_map(|function| function.aliases()).cloned());
+        names
+            .extend(Defaults::default_higher_order_functions().iter().flat_map(|function| function.aliases()).cloned());
+        names.extend(Defaults::default_aggregate_functions().iter().flat_map(|function| function.aliases()).cloned());
+        names.extend(Defaults::default_window_functions().iter().flat_map(|function| function.aliases()).cloned());
+        names
+    });
+    NAMES.contains(name)
+}
+
 /// Returns the names of the allowed functions other than [`overlay_scalar_functions`].
 pub fn listed_function_names<'a>() -> impl Iterator<Item = &'a str> {
     let names = [SCALARS, AGGREGATES, WINDOWS].into_iter().flat_map(str::split_whitespace);

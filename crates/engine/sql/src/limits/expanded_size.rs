@@ -13,12 +13,13 @@ use datafusion::sql::sqlparser::ast::{
 };
 use overlay_core::pinned_table::PinnedTable;
 
+use super::allow_list;
 use super::columns::ColumnCounter;
 use super::references::References;
 use crate::ast_walk;
-use crate::rejection::{GROUPINGS_MAX, QUERY_DEPTH_MAX, SqlRejection, TABLES_MAX};
+use crate::rejection::{GROUPINGS_MAX, QUERY_DEPTH_MAX, SqlRejection, TABLES_MAX, WITH_NESTING_MAX};
 use crate::syntax::column_scope::normalize_ident;
-use crate::syntax::{call_forms, quantified, row_values};
+use crate::syntax::{call_forms, function_call, quantified, row_values};
 
 /// The maximum number of expression copies that the planner may create. Each nested BETWEEN doubles its operand.
 const COPIES_MAX: u64 = 20_000;
@@ -143,6 +144,9 @@ impl Visitor for ExpansionCounter<'_> {
     type Break = SqlRejection;
 
     fn pre_visit_query(&mut self, query: &Query) -> ControlFlow<SqlRejection> {
+        if self.scopes.queries.iter().filter(|outer| !outer.pending_ctes.is_empty()).count() > WITH_NESTING_MAX {
+            return ControlFlow::Break(SqlRejection::WithTooDeep);
+        }
         let with = query.with.iter().flat_map(|with| &with.cte_tables);
         let pending_ctes = with.map(|table| normalize_ident(&table.alias.name)).collect();
         self.scopes.queries.push(OpenQuery { pending_ctes, ..OpenQuery::default() });
@@ -209,11 +213,13 @@ pub(super) fn duplication_factor(expr: &Expr) -> u64 {
     match expr {
         // `x >= a AND x <= b`, and `CASE WHEN x IS NOT NULL THEN x …`.
         Expr::Between { .. } => 2,
-        Expr::Function(function) => match function.name.to_string().to_lowercase().as_str() {
+        Expr::Function(function) => match function_call::name_of(function).as_str() {
             "coalesce" | "ifnull" | "nvl" | "nvl2" | "interpolate" => 2,
             // The rewrites in `aggregate_filters` and `aggregate_macros` repeat the arguments of these calls.
             _ if function.filter.is_some() => 4 * call_forms::operand_copy_count(function),
             "arg_max" | "arg_min" | "max_by" | "min_by" | "first" | "last" => 2,
+            // The planner labels a call by a second name with the text of its arguments, which includes their labels.
+            name if allow_list::is_alias(name) => 2 * call_forms::operand_copy_count(function),
             _ => call_forms::operand_copy_count(function),
         },
         // The rewrite in `in_subqueries` uses the subquery up to three times, and `row_values` a row five times.
@@ -290,6 +296,20 @@ mod tests {
         assert!(joins(&["FULL"]).is_ok());
         assert!(matches!(joins(&["FULL", "LEFT"]), Err(SqlRejection::TooManyCopies(_))));
         assert!(matches!(parse("SELECT 1 FROM a JOIN b USING (n, N)", &[]), Err(SqlRejection::RepeatedUsingColumn(_))));
+    }
+
+    #[test]
+    fn limits_with_queries_within_each_other() {
+        let nested = |n| parse(&format!("{}SELECT 1{}", "WITH a AS (".repeat(n), ") SELECT 1".repeat(n)), &[]);
+        assert!(nested(WITH_NESTING_MAX).is_ok());
+        assert!(matches!(nested(WITH_NESTING_MAX + 1), Err(SqlRejection::WithTooDeep)));
+    }
+
+    #[test]
+    fn limits_nested_calls_by_a_second_name() {
+        let nested = |name: &str| parse(&format!("SELECT {}2{}", format!("{name}(1,").repeat(30), ")".repeat(30)), &[]);
+        assert!(nested("power").is_ok());
+        assert!(matches!(nested("pow"), Err(SqlRejection::TooManyCopies(_))));
     }
 
     #[test]

@@ -17,6 +17,8 @@ use crate::rejection::{LIST_ITEMS_MAX, Position, SQL_BYTES_MAX, SQL_NESTING_MAX,
 /// The stack budget per operator or nesting level. Up to 40 KiB was measured in unoptimized builds.
 const STACK_BYTES_PER_OPERATOR: usize = 64 << 10;
 const BASE_STACK_BYTES: usize = 512 << 10;
+/// The stack that must be left when a subquery in `FROM` is planned.
+const SUBQUERY_STACK_BYTES: usize = 8 << 20;
 /// The periods in `catalog.schema.table.column`. Any further one selects a field, which is an operation.
 const NAME_PERIODS_MAX: usize = 3;
 
@@ -101,6 +103,14 @@ pub(crate) fn tokenize_bounded(sql: &str) -> Result<Vec<TokenWithSpan>, SqlRejec
 pub(crate) fn with_stack<T>(operators: usize, work: impl FnOnce() -> T) -> T {
     let stack = BASE_STACK_BYTES + (operators + SQL_NESTING_MAX) * STACK_BYTES_PER_OPERATOR;
     stacker::maybe_grow(stack, stack + BASE_STACK_BYTES, work)
+}
+
+/// Plans a subquery in `FROM` on a stack that suffices for the deepest statement.
+///
+/// PIVOT and some set operations become hundreds of nested subqueries. DataFusion grows the stack only when it is almost
+/// used up, and then still clones the inner queries and computes their spans, which recurses without a check.
+pub(crate) fn with_subquery_stack<T>(plan: impl FnOnce() -> T) -> T {
+    stacker::maybe_grow(SUBQUERY_STACK_BYTES, 4 * SUBQUERY_STACK_BYTES, plan)
 }
 
 /// The measures of the tokens so far.

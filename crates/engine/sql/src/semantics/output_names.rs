@@ -21,6 +21,7 @@ use datafusion::sql::sqlparser::ast::{
 };
 
 use crate::ast_walk;
+use crate::limits::{computed_types, shape};
 use crate::rejection::SqlRejection;
 use crate::syntax::column_scope::{POSITION_TAG, normalize_ident, strip_position_tag, tables_of_mut};
 use crate::syntax::subqueries;
@@ -66,8 +67,9 @@ impl RelationPlanner for UniqueSubqueryColumns {
             other => return Ok(RelationPlanning::Original(Box::new(other))),
         };
         // DataFusion has already handled LATERAL. Setting it here only stops the recursion.
-        let mut plan = context.plan(TableFactor::Derived { lateral: true, subquery, alias: None, sample: None })?;
-        crate::limits::computed_types::check_relation(&plan)?;
+        let table = TableFactor::Derived { lateral: true, subquery, alias: None, sample: None };
+        let mut plan = shape::with_subquery_stack(|| context.plan(table))?;
+        computed_types::check_relation(&plan)?;
         if let Some(names) = unique_names(plan.schema().fields()) {
             let columns = plan.schema().columns().into_iter().zip(names).map(|(column, name)| {
                 let is_same = column.name == name;

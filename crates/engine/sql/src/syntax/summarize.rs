@@ -11,13 +11,16 @@ use datafusion::sql::sqlparser::ast::TableFactor;
 use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan};
 use overlay_columnar::sql_type::type_name;
 use overlay_functions::datetime::signatures::is_string;
-use overlay_functions::list_of;
+use overlay_functions::{list_of, sql_err};
 
 use super::pivot_tokens::make_tokens;
 use super::subqueries::table_alias;
 
 /// The alias of a subquery to summarize. The invisible U+2063 keeps it distinct from user aliases.
 pub const MARKER: &str = "\u{2063}summarize";
+
+/// Each column takes nine aggregates, and planning takes quadratic time in their number.
+const COLUMNS_MAX: usize = 256;
 
 const STATISTICS: [&str; 12] = [
     "column_name",
@@ -93,6 +96,13 @@ impl RelationPlanner for SummaryPlanner {
 
 fn summary(input: LogicalPlan, context: &dyn RelationPlannerContext) -> Result<LogicalPlan> {
     use DataType::{Decimal128, Float64, Int64, Utf8, Utf8View};
+    let columns = input.schema().fields().len();
+    if columns > COLUMNS_MAX {
+        return sql_err!(
+            ProgramLimitExceeded,
+            "SUMMARIZE has {columns} columns; the limit is {COLUMNS_MAX}, so summarize a query that selects some of them"
+        );
+    }
     let mut aggregates = Vec::new();
     let mut aggregate = |name: &str, args: Vec<Expr>| -> Result<Expr> {
         let function = context.context_provider().get_aggregate_meta(name);
