@@ -23,6 +23,9 @@ pub const LIST_ITEMS_MAX: usize = 2048;
 pub const QUERY_DEPTH_MAX: u64 = 256;
 /// The maximum nesting depth of WITH queries in the definitions of others. DataFusion visits each definition twice.
 pub const WITH_NESTING_MAX: usize = 8;
+/// The maximum nesting depth of subqueries in expressions. Each level of scalar subqueries doubles the time of a step that
+/// cannot be interrupted.
+pub const SUBQUERY_NESTING_MAX: usize = 12;
 /// The maximum number of table references after every WITH query is inlined. Typical queries join only a few tables.
 pub const TABLES_MAX: u64 = 64;
 /// The maximum number of stored views that a statement reads, directly or through other views.
@@ -77,6 +80,10 @@ pub enum SqlRejection {
         "WITH queries are defined within each other more than {WITH_NESTING_MAX} levels deep; list them in one WITH"
     )]
     WithTooDeep,
+    #[error(
+        "subqueries in expressions are nested more than {SUBQUERY_NESTING_MAX} levels deep after inlining; use joins"
+    )]
+    SubqueriesTooDeep,
     #[error(
         "the type of column {0:?} has more than {SQL_NESTING_MAX} levels or {LIST_ITEMS_MAX} parts; use rows instead of \
          nested values"
@@ -220,6 +227,7 @@ impl SqlRejection {
             | SqlRejection::TooManyColumns(_)
             | SqlRejection::QueriesTooDeep(_)
             | SqlRejection::WithTooDeep
+            | SqlRejection::SubqueriesTooDeep
             | SqlRejection::TypeTooLarge(_) => SqlState::ProgramLimitExceeded,
             _ => return None,
         })

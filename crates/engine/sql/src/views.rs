@@ -19,7 +19,8 @@ use overlay_core::plural::plural;
 use overlay_core::table::{ColumnDef, ColumnRole, TableDefinition};
 use overlay_core::view::ViewQuery;
 
-use crate::limits::{expanded_size, shape};
+use crate::limits::expanded_size::{self, QuerySize};
+use crate::limits::shape;
 use crate::rejection::{SQL_BYTES_MAX, SQL_OPERATORS_MAX, SqlRejection, VIEWS_MAX};
 use crate::syntax::column_scope::normalize_ident;
 use crate::write::{checked_schema, stored_type};
@@ -105,21 +106,21 @@ struct Expansion<'a> {
     /// The views whose queries are being added, outermost first.
     path: Vec<Arc<str>>,
     parsed: Vec<ParsedView>,
-    /// The number of tables that each parsed view expands to.
-    table_counts: BTreeMap<String, u64>,
+    /// The size that each parsed view expands to.
+    sizes: BTreeMap<String, QuerySize>,
     bytes: usize,
     operators: usize,
-    totals: expanded_size::Totals,
+    copies: u64,
 }
 
 impl Expansion<'_> {
-    /// Adds a statement and the views among `visible` that it reads. Returns the number of tables that it expands to.
+    /// Adds a statement and the views among `visible` that it reads. Returns the size that it expands to.
     fn add_statement(
         &mut self,
         sql: &str,
         statement: &mut ast::Statement,
         visible: &[PinnedTable],
-    ) -> Result<u64, SqlRejection> {
+    ) -> Result<QuerySize, SqlRejection> {
         self.bytes += sql.len();
         self.operators += shape::check(sql)?.operators;
         if self.bytes > SQL_BYTES_MAX {
@@ -131,15 +132,15 @@ impl Expansion<'_> {
         for view in referenced_views(statement, visible) {
             self.add_view(view)?;
         }
-        expanded_size::check_with_views(statement, self.tables, &self.table_counts, &mut self.totals)
+        expanded_size::check_with_views(statement, self.tables, &self.sizes, &mut self.copies)
     }
 
     /// Parses the query of the last view of the path, and adds it.
-    fn add_query(&mut self, sql: &str) -> Result<(Statement, u64), SqlRejection> {
+    fn add_query(&mut self, sql: &str) -> Result<(Statement, QuerySize), SqlRejection> {
         match policy::parse(sql, self.tables) {
             Ok(Statement::Statement(mut query)) => {
-                let table_count = self.add_statement(sql, &mut query, self.tables)?;
-                Ok((Statement::Statement(query), table_count))
+                let size = self.add_statement(sql, &mut query, self.tables)?;
+                Ok((Statement::Statement(query), size))
             }
             Ok(_) => Err(SqlRejection::Syntax("the query of a view cannot be EXPLAIN".to_owned())),
             Err(rejection) => Err(match self.path.last() {
@@ -153,16 +154,16 @@ impl Expansion<'_> {
         if let Some(start) = self.path.iter().position(|outer| outer == name) {
             return Err(SqlRejection::ViewCycle(name.to_string(), self.path[start..].join(" -> ")));
         }
-        let Some(view) = schema.view.as_ref().filter(|_| !self.table_counts.contains_key(&**name)) else {
+        let Some(view) = schema.view.as_ref().filter(|_| !self.sizes.contains_key(&**name)) else {
             return Ok(());
         };
         if self.path.len() + self.parsed.len() >= VIEWS_MAX {
             return Err(SqlRejection::ViewsTooLarge(VIEWS_MAX, "views"));
         }
         self.path.push(Arc::clone(name));
-        let (mut statement, table_count) = self.add_query(&view.sql)?;
+        let (mut statement, size) = self.add_query(&view.sql)?;
         self.path.pop();
-        self.table_counts.insert(name.to_string(), table_count);
+        self.sizes.insert(name.to_string(), size);
         let inputs = names_in(&mut statement);
         self.parsed.push(ParsedView { name: Arc::clone(name), schema: schema.clone(), statement, inputs });
         Ok(())

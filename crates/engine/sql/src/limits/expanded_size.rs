@@ -17,7 +17,9 @@ use super::allow_list;
 use super::columns::ColumnCounter;
 use super::references::References;
 use crate::ast_walk;
-use crate::rejection::{GROUPINGS_MAX, QUERY_DEPTH_MAX, SqlRejection, TABLES_MAX, WITH_NESTING_MAX};
+use crate::rejection::{
+    GROUPINGS_MAX, QUERY_DEPTH_MAX, SUBQUERY_NESTING_MAX, SqlRejection, TABLES_MAX, WITH_NESTING_MAX,
+};
 use crate::syntax::column_scope::normalize_ident;
 use crate::syntax::{call_forms, function_call, quantified, row_values};
 
@@ -28,38 +30,29 @@ const STRING_BYTES_PER_EXPRESSION: u64 = 1024;
 /// The number of columns that is assumed for a built-in view or a file, whose schema is not known yet.
 const UNKNOWN_COLUMNS: u64 = 32;
 
-/// The measures that add up over a statement and the views that it reads.
-#[derive(Debug, Default)]
-pub struct Totals {
-    /// The number of expression copies, not counting the originals.
-    copies: u64,
-    depth: u64,
-}
-
 /// Rejects a statement whose expansion exceeds a limit.
 pub fn check(statement: &Statement, tables: &[PinnedTable]) -> Result<(), SqlRejection> {
-    check_with_views(statement, tables, &BTreeMap::new(), &mut Totals::default()).map(drop)
+    check_with_views(statement, tables, &BTreeMap::new(), &mut 0).map(drop)
 }
 
-/// Like [`check`], for a statement that reads views. `view_tables` has the number of tables that each expands to. Adds
-/// the statement to `totals`, and returns its own number of tables.
+/// Like [`check`], for a statement that reads views. `views` has the size of each, and `copies` the expression copies so
+/// far, to which the statement's are added. Returns its own size.
 pub fn check_with_views(
     statement: &Statement,
     tables: &[PinnedTable],
-    view_tables: &BTreeMap<String, u64>,
-    totals: &mut Totals,
-) -> Result<u64, SqlRejection> {
+    views: &BTreeMap<String, QuerySize>,
+    copies: &mut u64,
+) -> Result<QuerySize, SqlRejection> {
     let mut counter = ExpansionCounter {
-        scopes: Scopes { tables, view_tables, queries: Vec::new() },
+        scopes: Scopes { tables, views, queries: Vec::new() },
         last: QuerySize::default(),
         columns: ColumnCounter::default(),
         references: References::default(),
         multiplicities: Vec::new(),
-        totals,
+        copies,
     };
     ast_walk::visit(statement, &mut counter).break_value().map_or(Ok(()), Err)?;
-    counter.totals.depth += counter.last.depth;
-    Ok(counter.last.tables)
+    Ok(counter.last)
 }
 
 struct ExpansionCounter<'a> {
@@ -70,22 +63,25 @@ struct ExpansionCounter<'a> {
     references: References,
     /// The number of times that each enclosing expression is duplicated, outermost first.
     multiplicities: Vec<u64>,
-    totals: &'a mut Totals,
+    /// The total number of expression copies, not counting the originals.
+    copies: &'a mut u64,
 }
 
 /// The size of a query after its WITH queries are inlined.
 #[derive(Default, Clone, Copy)]
-struct QuerySize {
+pub struct QuerySize {
     tables: u64,
     /// The number of levels of queries.
     depth: u64,
+    /// The number of those levels that are subqueries in expressions.
+    subquery_depth: usize,
     columns: u64,
 }
 
 /// The tables that a name can refer to.
 struct Scopes<'a> {
     tables: &'a [PinnedTable],
-    view_tables: &'a BTreeMap<String, u64>,
+    views: &'a BTreeMap<String, QuerySize>,
     /// The enclosing queries, outermost first.
     queries: Vec<OpenQuery>,
 }
@@ -97,6 +93,8 @@ struct OpenQuery {
     ctes: BTreeMap<String, QuerySize>,
     /// The tables and the greatest depth of its inputs so far.
     inputs: QuerySize,
+    /// The number of its expressions that are subqueries and are being visited.
+    open_subqueries: usize,
 }
 
 impl Scopes<'_> {
@@ -107,18 +105,18 @@ impl Scopes<'_> {
         let whole_name = parts.join(".");
         let cte = self.queries.iter().rev().find_map(|query| query.ctes.get(&whole_name)).copied();
         let name = parts.last().map_or("", String::as_str);
-        let size = cte.unwrap_or_else(|| {
+        cte.or(self.views.get(name).copied()).unwrap_or_else(|| {
             let table = self.tables.iter().find(|table| *table.name == *name);
             let columns = table.map_or(UNKNOWN_COLUMNS, |table| table.schema.columns.len() as u64);
-            QuerySize { tables: 1, depth: 0, columns }
-        });
-        QuerySize { tables: size.tables.max(self.view_tables.get(name).copied().unwrap_or(0)), ..size }
+            QuerySize { tables: 1, columns, ..QuerySize::default() }
+        })
     }
 
     fn add_input(&mut self, input: QuerySize) {
-        if let Some(OpenQuery { inputs, .. }) = self.queries.last_mut() {
+        if let Some(OpenQuery { inputs, open_subqueries, .. }) = self.queries.last_mut() {
             inputs.tables = inputs.tables.saturating_add(input.tables);
             inputs.depth = inputs.depth.max(input.depth);
+            inputs.subquery_depth = inputs.subquery_depth.max(input.subquery_depth + *open_subqueries);
         }
     }
 }
@@ -129,12 +127,15 @@ impl ExpansionCounter<'_> {
         let columns = self.columns.count(query, &|name| self.scopes.size_of(name).columns)?;
         let inputs = self.scopes.queries.pop().unwrap_or_default().inputs;
         // A query without tables is still planned once per reference, so it counts as one.
-        let size = QuerySize { tables: inputs.tables.max(1), depth: inputs.depth + 1, columns };
+        let size = QuerySize { tables: inputs.tables.max(1), depth: inputs.depth + 1, columns, ..inputs };
         if size.tables > TABLES_MAX {
             return Err(SqlRejection::TooManyTables(size.tables));
         }
-        if self.totals.depth + size.depth > QUERY_DEPTH_MAX {
-            return Err(SqlRejection::QueriesTooDeep(self.totals.depth + size.depth));
+        if size.depth > QUERY_DEPTH_MAX {
+            return Err(SqlRejection::QueriesTooDeep(size.depth));
+        }
+        if size.subquery_depth > SUBQUERY_NESTING_MAX {
+            return Err(SqlRejection::SubqueriesTooDeep);
         }
         Ok(size)
     }
@@ -170,16 +171,22 @@ impl Visitor for ExpansionCounter<'_> {
     }
 
     fn pre_visit_expr(&mut self, expr: &Expr) -> ControlFlow<SqlRejection> {
+        if let Some(query) = self.scopes.queries.last_mut() {
+            query.open_subqueries += usize::from(is_subquery(expr));
+        }
         let multiplicity = self.multiplicities.last().unwrap_or(&1).saturating_mul(self.references.factor(expr));
-        self.totals.copies = self.totals.copies.saturating_add((multiplicity - 1).saturating_mul(weight(expr)));
+        *self.copies = self.copies.saturating_add((multiplicity - 1).saturating_mul(weight(expr)));
         self.multiplicities.push(multiplicity.saturating_mul(duplication_factor(expr)));
-        match self.totals.copies {
+        match *self.copies {
             copies if copies > COPIES_MAX => ControlFlow::Break(SqlRejection::TooManyCopies(copies)),
             _ => ControlFlow::Continue(()),
         }
     }
 
-    fn post_visit_expr(&mut self, _: &Expr) -> ControlFlow<SqlRejection> {
+    fn post_visit_expr(&mut self, expr: &Expr) -> ControlFlow<SqlRejection> {
+        if let Some(query) = self.scopes.queries.last_mut() {
+            query.open_subqueries -= usize::from(is_subquery(expr));
+        }
         self.multiplicities.pop();
         ControlFlow::Continue(())
     }
@@ -196,6 +203,10 @@ impl Visitor for ExpansionCounter<'_> {
             _ => ControlFlow::Continue(()),
         }
     }
+}
+
+pub(super) fn is_subquery(expr: &Expr) -> bool {
+    matches!(expr, Expr::Subquery(_) | Expr::Exists { .. } | Expr::InSubquery { .. })
 }
 
 /// Returns the number of expressions that one copy of `expr` counts as, without its operands.
@@ -303,6 +314,16 @@ mod tests {
         let nested = |n| parse(&format!("{}SELECT 1{}", "WITH a AS (".repeat(n), ") SELECT 1".repeat(n)), &[]);
         assert!(nested(WITH_NESTING_MAX).is_ok());
         assert!(matches!(nested(WITH_NESTING_MAX + 1), Err(SqlRejection::WithTooDeep)));
+    }
+
+    #[test]
+    fn limits_subqueries_within_each_other() {
+        let nested = |n| parse(&format!("SELECT {}1{}", "(SELECT ".repeat(n), ")".repeat(n)), &[]);
+        assert!(nested(SUBQUERY_NESTING_MAX).is_ok());
+        assert!(matches!(nested(SUBQUERY_NESTING_MAX + 1), Err(SqlRejection::SubqueriesTooDeep)));
+        let steps = (0..=SUBQUERY_NESTING_MAX).map(|n| format!("c{} AS (SELECT (SELECT n FROM c{n}) n)", n + 1));
+        let through_with = format!("WITH {} SELECT 1", Vec::from_iter(steps).join(", "));
+        assert!(matches!(parse(&through_with, &[]), Err(SqlRejection::SubqueriesTooDeep)));
     }
 
     #[test]

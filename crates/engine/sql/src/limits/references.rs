@@ -9,7 +9,7 @@ use datafusion::sql::sqlparser::ast::{
     ValueWithSpan, Visit, Visitor, WindowType,
 };
 
-use super::expanded_size::duplication_factor;
+use super::expanded_size::{duplication_factor, is_subquery};
 use crate::ast_walk;
 
 /// The references that do not count, so that even the largest item can appear in `GROUP BY`, `HAVING` and `ORDER BY`.
@@ -108,8 +108,6 @@ impl References {
 
     fn record(&mut self, definition: &Expr, references: u64) {
         // A subquery has references of its own, which multiply these, so none is free.
-        let is_subquery =
-            |part: &Expr| matches!(part, Expr::Subquery(_) | Expr::Exists { .. } | Expr::InSubquery { .. });
         let has_subquery = references > 0 && ast_walk::any_expr(definition, is_subquery);
         let copies = if has_subquery { references } else { references.saturating_sub(FREE_REFERENCES) };
         if copies > 0 {
