@@ -21,6 +21,11 @@ pub const LIST_ITEMS_MAX: usize = 2048;
 /// The maximum nesting depth of queries after WITH queries and views are inlined. The planner and the running plan
 /// recurse several times for each.
 pub const QUERY_DEPTH_MAX: u64 = 256;
+/// The maximum nesting depth of WITH queries in the definitions of others. DataFusion visits each definition twice.
+pub const WITH_NESTING_MAX: usize = 8;
+/// The maximum nesting depth of subqueries in expressions. Each level of scalar subqueries doubles the time of a step that
+/// cannot be interrupted.
+pub const SUBQUERY_NESTING_MAX: usize = 12;
 /// The maximum number of table references after every WITH query is inlined. Typical queries join only a few tables.
 pub const TABLES_MAX: u64 = 64;
 /// The maximum number of stored views that a statement reads, directly or through other views.
@@ -71,6 +76,14 @@ pub enum SqlRejection {
          so store a part with CREATE TABLE AS"
     )]
     QueriesTooDeep(u64),
+    #[error(
+        "WITH queries are defined within each other more than {WITH_NESTING_MAX} levels deep; list them in one WITH"
+    )]
+    WithTooDeep,
+    #[error(
+        "subqueries in expressions are nested more than {SUBQUERY_NESTING_MAX} levels deep after inlining; use joins"
+    )]
+    SubqueriesTooDeep,
     #[error(
         "the type of column {0:?} has more than {SQL_NESTING_MAX} levels or {LIST_ITEMS_MAX} parts; use rows instead of \
          nested values"
@@ -142,6 +155,8 @@ pub enum SqlRejection {
          ON"
     )]
     AmbiguousUsingColumn(String),
+    #[error("column name {0:?} appears more than once in USING; list it once")]
+    RepeatedUsingColumn(String),
     #[error("NATURAL RIGHT JOIN and NATURAL FULL JOIN are not supported; list the columns with USING")]
     NaturalJoin,
     #[error(
@@ -201,6 +216,7 @@ impl SqlRejection {
             SqlRejection::Syntax(_) => SqlState::SyntaxError,
             SqlRejection::FunctionArguments(_) => SqlState::UndefinedFunction,
             SqlRejection::AmbiguousKey(_) | SqlRejection::AmbiguousUsingColumn(_) => SqlState::AmbiguousColumn,
+            SqlRejection::RepeatedUsingColumn(_) => SqlState::DuplicateColumn,
             SqlRejection::NoSuchWindow(_) => SqlState::UndefinedObject,
             SqlRejection::WindowOverride(_) => SqlState::WindowingError,
             SqlRejection::ViewCycle(..) => SqlState::InvalidObjectDefinition,
@@ -210,6 +226,8 @@ impl SqlRejection {
             | SqlRejection::TooAmbiguous
             | SqlRejection::TooManyColumns(_)
             | SqlRejection::QueriesTooDeep(_)
+            | SqlRejection::WithTooDeep
+            | SqlRejection::SubqueriesTooDeep
             | SqlRejection::TypeTooLarge(_) => SqlState::ProgramLimitExceeded,
             _ => return None,
         })
