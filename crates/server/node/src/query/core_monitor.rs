@@ -8,6 +8,10 @@ use overlay_core::moment::Moment;
 use overlay_membership::context::NodeContext;
 use overlay_scheduler::cpu_pool::CpuPool;
 use overlay_scheduler::executor::ScanPool;
+use parking_lot::Mutex;
+use tokio::runtime::Handle;
+
+use super::io_load::{IoLoad, busy_time};
 
 /// The approximate delay between starting a query and sending its scan requests. With a lower value, several queries
 /// start for the same idle core. With a higher one, cores stay idle for longer.
@@ -25,6 +29,8 @@ pub struct CoreMonitor {
     has_colocated_nodes: bool,
     /// When the last query started, in nanoseconds of the node's clock.
     last_query_start_ns: AtomicU64,
+    io_runtime: Handle,
+    io_load: Mutex<IoLoad>,
 }
 
 /// An estimate of the cores available for scans across the cluster.
@@ -35,8 +41,17 @@ pub struct CoreSnapshot {
 }
 
 impl CoreMonitor {
+    /// Watches the current runtime, which must be that of I/O.
     pub fn new(node: Arc<NodeContext>, pool: CpuPool, holds_data: bool, has_colocated_nodes: bool) -> CoreMonitor {
-        CoreMonitor { node, pool, holds_data, has_colocated_nodes, last_query_start_ns: AtomicU64::new(0) }
+        CoreMonitor {
+            node,
+            pool,
+            holds_data,
+            has_colocated_nodes,
+            last_query_start_ns: AtomicU64::new(0),
+            io_runtime: Handle::current(),
+            io_load: Mutex::default(),
+        }
     }
 
     /// Records that a query starts now.
@@ -49,6 +64,10 @@ impl CoreMonitor {
     /// idle.
     pub fn scans_use_local_cores(&self) -> bool {
         self.holds_data || self.has_colocated_nodes
+    }
+
+    fn is_io_busy(&self) -> bool {
+        self.io_load.lock().is_high(self.node.now(), || busy_time(&self.io_runtime))
     }
 
     /// Returns the current estimate.
@@ -66,8 +85,9 @@ impl CoreMonitor {
         // Without any report, no core is known to be busy.
         let combined = local.into_iter().chain(peers).reduce(|a, b| (a.0.max(b.0), a.1 || b.1));
         let (max_per_node, is_any_idle) = combined.unwrap_or((self.pool.threads(), true));
-        // A colocated worker may report idle cores while this node's pool has jobs waiting for those same cores.
-        let is_busy_locally = self.has_colocated_nodes && self.pool.load().1 > 0;
+        // A colocated worker may report idle cores while this node's jobs, or the rows that it relays, wait for those
+        // same cores.
+        let is_busy_locally = self.has_colocated_nodes && (self.pool.load().1 > 0 || self.is_io_busy());
         CoreSnapshot { max_per_node, has_idle_core: is_any_idle && !is_busy_locally }
     }
 }

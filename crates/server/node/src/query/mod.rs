@@ -11,7 +11,7 @@
 //! - [`coverage_check`]: verifies that a result accounts for every partition.
 //! - [`tickets`], [`direct_read`]: let other engines read from the replica nodes.
 //! - [`runtimes`]: chooses the threads for each stage of a query.
-//! - [`core_monitor`]: estimates idle cores for admission.
+//! - [`core_monitor`]: estimates idle cores for admission, with the help of `io_load`.
 //! - [`result_cache`]: looks up and records results in the host cache.
 //! - [`host_cache`]: access to the cache shared by the processes of a host.
 //! - [`compared_file`]: keeps the comparisons of views when the node restarts.
@@ -30,6 +30,7 @@ pub(crate) mod execution;
 pub(crate) mod failure;
 pub(crate) mod forwarding;
 pub mod host_cache;
+mod io_load;
 pub mod local;
 pub(crate) mod log_file;
 mod membership_view;
