@@ -32,8 +32,8 @@
 //!
 //! - A flow that [leads](Account::leads_cheaper_flow) one with much cheaper queries runs only one query per core, whatever
 //!   its clients. An idle core still starts another.
-//! - The limit of the cheaper flow is multiplied by the [ratio of the costs](Account::cost_ratio). Its queries mostly wait,
-//!   so a few at a time could not keep up with their arrivals.
+//! - The limit of the cheaper flow is at least the [ratio of the costs](Account::cost_ratio), up to [`COST_RATIO_MAX`]. Its
+//!   queries mostly wait, so the two of a single core could not keep up with their arrivals.
 //!
 //! # Throttling flows that are ahead
 //!
@@ -78,8 +78,8 @@ const DUE_AFTER_MAX: Duration = Duration::from_secs(5);
 /// finish later, and their rows would use more memory.
 const QUERIES_PER_CORE: usize = 2;
 
-/// The greatest factor by which a flow of cheap queries runs more of them. The cost is an average of earlier queries, so a
-/// higher value would let a flow start many large queries after small ones. From this ratio on, the costly flow runs fewer.
+/// The ratio of average costs from which a flow runs fewer costly queries, and the most cheap ones that it makes room for.
+/// More of those would share the cores with each other, and all finish later.
 const COST_RATIO_MAX: usize = 4;
 
 /// The factor by which a flow may exceed its concurrency so that each of its clients has one running query. With a
@@ -185,7 +185,7 @@ impl Fairness for FairQueue {
 
 /// Returns the number of short queries that a flow runs while all cores are busy.
 fn concurrency(flow: &Flow, account: &Account, limits: &FairnessLimits) -> usize {
-    QUERIES_PER_CORE * limits.cores * account.cost_ratio(flow).min(COST_RATIO_MAX)
+    (QUERIES_PER_CORE * limits.cores).max(account.cost_ratio(flow).min(COST_RATIO_MAX))
 }
 
 #[cfg(test)]
@@ -242,7 +242,7 @@ mod tests {
         account
     }
 
-    /// Returns how many queries one client starts on two busy cores, if its flow's have cost `own_ms`, and another flow is
+    /// Returns how many queries one client starts on one busy core, if its flow's have cost `own_ms`, and another flow is
     /// running `other_count` that have cost `other_ms`.
     fn started_beside(own_ms: u64, other_ms: u64, other_count: usize) -> usize {
         let mut account = account_with_costs(own_ms, other_ms);
@@ -250,7 +250,8 @@ mod tests {
         for _ in 0..other_count {
             start(&mut account, &share("other", 1));
         }
-        while FairQueue.may_start(&team("own"), 1, &account, &with_busy_cores(limits(100, 60))) {
+        let limits = FairnessLimits { cores: 1, ..with_busy_cores(limits(100, 60)) };
+        while FairQueue.may_start(&team("own"), 1, &account, &limits) {
             start(&mut account, &share("own", 1));
         }
         account.running_in(&team("own"))
@@ -284,13 +285,13 @@ mod tests {
 
     #[test]
     fn runs_more_cheap_queries_beside_costly_ones() {
-        assert_eq!(started_beside(10, 19, 1), 4);
-        assert_eq!(started_beside(10, 20, 1), 8);
-        assert_eq!(started_beside(1, 200, 1), 16, "the ratio is limited");
-        assert_eq!(started_beside(0, 200, 1), 16);
-        assert_eq!(started_beside(0, 0, 1), 4);
-        assert_eq!(started_beside(30, 10, 1), 4);
-        assert_eq!(started_beside(1, 200, 0), 4, "the other flow is idle");
+        assert_eq!(started_beside(10, 29, 1), 2);
+        assert_eq!(started_beside(10, 30, 1), 3);
+        assert_eq!(started_beside(1, 200, 1), 4, "the ratio is limited");
+        assert_eq!(started_beside(0, 200, 1), 4);
+        assert_eq!(started_beside(0, 0, 1), 2);
+        assert_eq!(started_beside(30, 10, 1), 2);
+        assert_eq!(started_beside(1, 200, 0), 2, "the other flow is idle");
     }
 
     #[test]
