@@ -30,8 +30,8 @@
 //! The CPU scheduler does not order the I/O threads, which relay the rows of all running queries in turn. A cheap query
 //! passes through them several times, so its latency grows with the number of costly queries. Two rules apply:
 //!
-//! - A flow that [leads](Account::leads_cheaper_flow) one with much cheaper queries runs only one query per core, whatever
-//!   its clients. An idle core still starts another.
+//! - A flow that [leads](Account::leads_cheaper_flow) one with much cheaper queries runs one query fewer, and gets no more
+//!   for its clients: one on a single core. An idle core still starts another.
 //! - The limit of the cheaper flow is at least the [ratio of the costs](Account::cost_ratio), up to [`COST_RATIO_MAX`]. Its
 //!   queries mostly wait, so the two of a single core could not keep up with their arrivals.
 //!
@@ -110,7 +110,7 @@ impl Fairness for FairQueue {
         let reserved_for_others = limits.concurrent_max.saturating_sub(limits.team_concurrent_max);
         let is_within_lead = || account.has_long_query() || account.lead(flow) <= LEAD_MAX;
         let short_queries_max = match account.leads_cheaper_flow(flow, COST_RATIO_MAX) {
-            true => limits.cores,
+            true => QUERIES_PER_CORE * limits.cores - 1,
             false => NEW_CLIENT_FACTOR * concurrency(flow, account, limits),
         };
         let is_useful = limits.is_core_idle || (account.short_queries(flow) < short_queries_max && is_within_lead());
@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn runs_one_costly_query_per_core_while_a_cheap_flow_is_active_and_behind() {
+    fn runs_fewer_costly_queries_while_a_cheap_flow_is_active_and_behind() {
         // Each query has a client of its own.
         let started = |mut account: Account, limits| {
             let mut client = 0;
@@ -269,7 +269,7 @@ mod tests {
             client
         };
         let busy = with_busy_cores(limits(100, 60));
-        assert_eq!(started(account_with_costs(40, 10), busy), 2);
+        assert_eq!(started(account_with_costs(40, 10), busy), 3);
         assert_eq!(started(account_with_costs(39, 10), busy), 8);
         assert_eq!(started(account_with_costs(40, 10), limits(100, 60)), 60, "a core is idle");
 
