@@ -30,10 +30,10 @@
 //! The CPU scheduler does not order the I/O threads, which relay the rows of all running queries in turn. A cheap query
 //! passes through them several times, so its latency grows with the number of costly queries. Two rules apply:
 //!
-//! - A flow that [leads](Account::leads_cheaper_flow) one with much cheaper queries runs only one query per core, whatever
-//!   its clients. An idle core still starts another.
-//! - The limit of the cheaper flow is multiplied by the [ratio of the costs](Account::cost_ratio). Its queries mostly wait,
-//!   so a few at a time could not keep up with their arrivals.
+//! - A flow that [leads](Account::leads_cheaper_flow) one with much cheaper queries runs one query fewer, and gets no more
+//!   for its clients: one on a single core. An idle core still starts another.
+//! - The limit of the cheaper flow is at least the [ratio of the costs](Account::cost_ratio), up to [`COST_RATIO_MAX`]. Its
+//!   queries mostly wait, so the two of a single core could not keep up with their arrivals.
 //!
 //! # Throttling flows that are ahead
 //!
@@ -78,8 +78,8 @@ const DUE_AFTER_MAX: Duration = Duration::from_secs(5);
 /// finish later, and their rows would use more memory.
 const QUERIES_PER_CORE: usize = 2;
 
-/// The greatest factor by which a flow of cheap queries runs more of them. The cost is an average of earlier queries, so a
-/// higher value would let a flow start many large queries after small ones. From this ratio on, the costly flow runs fewer.
+/// The ratio of average costs from which a flow runs fewer costly queries, and the most cheap ones that it makes room for.
+/// More of those would share the cores with each other, and all finish later.
 const COST_RATIO_MAX: usize = 4;
 
 /// The factor by which a flow may exceed its concurrency so that each of its clients has one running query. With a
@@ -110,7 +110,7 @@ impl Fairness for FairQueue {
         let reserved_for_others = limits.concurrent_max.saturating_sub(limits.team_concurrent_max);
         let is_within_lead = || account.has_long_query() || account.lead(flow) <= LEAD_MAX;
         let short_queries_max = match account.leads_cheaper_flow(flow, COST_RATIO_MAX) {
-            true => limits.cores,
+            true => QUERIES_PER_CORE * limits.cores - 1,
             false => NEW_CLIENT_FACTOR * concurrency(flow, account, limits),
         };
         let is_useful = limits.is_core_idle || (account.short_queries(flow) < short_queries_max && is_within_lead());
@@ -185,7 +185,7 @@ impl Fairness for FairQueue {
 
 /// Returns the number of short queries that a flow runs while all cores are busy.
 fn concurrency(flow: &Flow, account: &Account, limits: &FairnessLimits) -> usize {
-    QUERIES_PER_CORE * limits.cores * account.cost_ratio(flow).min(COST_RATIO_MAX)
+    (QUERIES_PER_CORE * limits.cores).max(account.cost_ratio(flow).min(COST_RATIO_MAX))
 }
 
 #[cfg(test)]
@@ -242,7 +242,7 @@ mod tests {
         account
     }
 
-    /// Returns how many queries one client starts on two busy cores, if its flow's have cost `own_ms`, and another flow is
+    /// Returns how many queries one client starts on one busy core, if its flow's have cost `own_ms`, and another flow is
     /// running `other_count` that have cost `other_ms`.
     fn started_beside(own_ms: u64, other_ms: u64, other_count: usize) -> usize {
         let mut account = account_with_costs(own_ms, other_ms);
@@ -250,14 +250,15 @@ mod tests {
         for _ in 0..other_count {
             start(&mut account, &share("other", 1));
         }
-        while FairQueue.may_start(&team("own"), 1, &account, &with_busy_cores(limits(100, 60))) {
+        let limits = FairnessLimits { cores: 1, ..with_busy_cores(limits(100, 60)) };
+        while FairQueue.may_start(&team("own"), 1, &account, &limits) {
             start(&mut account, &share("own", 1));
         }
         account.running_in(&team("own"))
     }
 
     #[test]
-    fn runs_one_costly_query_per_core_while_a_cheap_flow_is_active_and_behind() {
+    fn runs_fewer_costly_queries_while_a_cheap_flow_is_active_and_behind() {
         // Each query has a client of its own.
         let started = |mut account: Account, limits| {
             let mut client = 0;
@@ -268,7 +269,7 @@ mod tests {
             client
         };
         let busy = with_busy_cores(limits(100, 60));
-        assert_eq!(started(account_with_costs(40, 10), busy), 2);
+        assert_eq!(started(account_with_costs(40, 10), busy), 3);
         assert_eq!(started(account_with_costs(39, 10), busy), 8);
         assert_eq!(started(account_with_costs(40, 10), limits(100, 60)), 60, "a core is idle");
 
@@ -284,13 +285,13 @@ mod tests {
 
     #[test]
     fn runs_more_cheap_queries_beside_costly_ones() {
-        assert_eq!(started_beside(10, 19, 1), 4);
-        assert_eq!(started_beside(10, 20, 1), 8);
-        assert_eq!(started_beside(1, 200, 1), 16, "the ratio is limited");
-        assert_eq!(started_beside(0, 200, 1), 16);
-        assert_eq!(started_beside(0, 0, 1), 4);
-        assert_eq!(started_beside(30, 10, 1), 4);
-        assert_eq!(started_beside(1, 200, 0), 4, "the other flow is idle");
+        assert_eq!(started_beside(10, 29, 1), 2);
+        assert_eq!(started_beside(10, 30, 1), 3);
+        assert_eq!(started_beside(1, 200, 1), 4, "the ratio is limited");
+        assert_eq!(started_beside(0, 200, 1), 4);
+        assert_eq!(started_beside(0, 0, 1), 2);
+        assert_eq!(started_beside(30, 10, 1), 2);
+        assert_eq!(started_beside(1, 200, 0), 2, "the other flow is idle");
     }
 
     #[test]
