@@ -226,14 +226,20 @@ impl DepartureManager {
         let Err(failure) = self.dialer.member(id).confirm_removal(id, version, CALL_TIMEOUT).await else {
             return Ok(());
         };
-        // The member stops once it has left, possibly through a concurrent request.
-        if membership.joined_nodes().has_state(id, JoinState::Left) {
-            return Ok(());
+        // The member stops once it has left, possibly through a concurrent request. Its relay can then close the
+        // connection before the response has passed, and before the news of the removal arrives here.
+        let deadline = Instant::now() + CALL_TIMEOUT;
+        while !membership.joined_nodes().has_state(id, JoinState::Left) {
+            if failure.reason == Some(Reason::NotSynchronized) {
+                return Err(failure);
+            }
+            if Instant::now() >= deadline {
+                let message = format!("{id} did not confirm its removal: {}", failure.message);
+                return Err(membership.unknown_outcome(&message));
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
-        if failure.reason == Some(Reason::NotSynchronized) {
-            return Err(failure);
-        }
-        Err(membership.unknown_outcome(&format!("{id} did not confirm its removal: {}", failure.message)))
+        Ok(())
     }
 
     /// Requests the list of replicas on a member's disk. Returns `None` if that member does not respond.
