@@ -82,9 +82,9 @@ impl CoreMonitor {
                 peer_cores.has_spare_capacity() && self.node.now().since(last_query_start) >= SCAN_REQUEST_DELAY,
             )
         });
-        // Without any report, no core is known to be busy. On shared cores, that would start a whole burst of scans at once.
+        // Without any report, no core is known to be busy.
         let combined = local.into_iter().chain(peers).reduce(|a, b| (a.0.max(b.0), a.1 || b.1));
-        let (max_per_node, is_any_idle) = combined.unwrap_or((self.pool.threads(), !self.has_colocated_nodes));
+        let (max_per_node, is_any_idle) = combined.unwrap_or((self.pool.threads(), true));
         // A colocated worker may report idle cores while this node's jobs, or the rows that it relays, wait for those
         // same cores.
         let is_busy_locally = self.has_colocated_nodes && (self.pool.load().1 > 0 || self.is_io_busy());
