@@ -99,6 +99,16 @@ impl Host {
         });
     }
 
+    /// Waits until a member is dead, so that another node may take its id.
+    #[track_caller]
+    fn wait_until_dead(&self, id: &str) {
+        eventually(&format!("{id} is dead"), || {
+            let status: Value = serde_json::from_str(&self.run(&["status", "--format", "json"]).stdout_text()).ok()?;
+            let is_dead = |member: &Value| member["process_id"] == id && member["state"] == "dead";
+            status["members"].as_array()?.iter().any(is_dead).then_some(())
+        });
+    }
+
     /// Waits until `members` nodes are ready and each partition has two replicas. Of three, all must vote.
     #[track_caller]
     fn wait_until_replicated(&self, members: usize) {
@@ -213,6 +223,7 @@ fn a_new_disk_takes_over_the_first_nodes_id_and_the_old_disk_joins_with_its_repl
     hosts[0].wait_until_replicated(3);
     kill(first);
     hosts[1].wait_until_replicated(2);
+    hosts[1].wait_until_dead("N1");
 
     let new_disk = Host::new();
     let (_replacement, new_address) = new_disk.start_member(&["--join", &second_address, "--id", "N1"]);
@@ -238,7 +249,7 @@ fn a_member_that_booted_once_without_its_disk_keeps_its_directory_of_logs() {
     let _third = hosts[2].start_member(&["--join", &address]);
     hosts[0].wait_until_replicated(3);
     kill(second);
-    hosts[0].wait_until_replicated(2);
+    hosts[0].wait_until_dead("N2");
     let wal_dir =
         || fs::read_dir(hosts[1].0.path().join(".overlay/nodes")).unwrap().next().unwrap().unwrap().path().join("wal");
     fs::create_dir_all(wal_dir()).unwrap();
@@ -248,7 +259,7 @@ fn a_member_that_booted_once_without_its_disk_keeps_its_directory_of_logs() {
     let (replacement, _) = no_disk.start_member(&arguments);
     hosts[0].wait_until_replicated(3);
     kill(replacement);
-    hosts[0].wait_until_replicated(2);
+    hosts[0].wait_until_dead("N2");
     let _second = hosts[1].start_member(&arguments);
     assert_eq!(fs::read_to_string(wal_dir().join("evidence")).unwrap(), "rows");
 }
@@ -265,6 +276,7 @@ fn a_new_disk_cannot_take_the_id_of_the_node_with_the_source_files() {
     hosts[0].wait_until_replicated(3);
     kill(first);
     hosts[1].wait_until_replicated(2);
+    hosts[1].wait_until_dead("N1");
 
     let new_disk = Host::new();
     let mut command = new_disk.command(&["node", "--join", &second_address, "--id", "N1"]);

@@ -92,7 +92,7 @@ impl Listener for Network {
     }
 }
 
-/// What a machine does when it starts with an empty disk.
+/// The action of a machine that starts with an empty disk.
 #[derive(Debug, Clone)]
 pub enum FirstStart {
     Found,
